@@ -8,6 +8,7 @@
 use proto::config::Settings;
 use proto::core::{Decision, Memory, Observation};
 use proto::overview::evidence::Evidence;
+use proto::overview::silence::Silence;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions, Permissions};
@@ -87,6 +88,16 @@ impl JournalReader {
     fn entries(&self) -> MutexGuard<'_, VecDeque<Shown>> {
         // Nothing panics while the lock is held.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// For how many seconds the last decision has stood.
+    pub fn age_seconds(&self) -> Option<i64> {
+        Some(
+            crate::clock::wall()
+                .0
+                .saturating_sub(self.entries().back()?.wall_ms)
+                / 1000,
+        )
     }
 
     /// Loads the newest entries of `files` (oldest file first) and inserts them before those recorded since startup.
@@ -197,7 +208,14 @@ impl Journal {
     }
 
     /// Records a decision.
-    pub fn record(&mut self, o: &Observation, memory: &Memory, s: &Settings, decision: &Decision) {
+    pub fn record(
+        &mut self,
+        o: &Observation,
+        memory: &Memory,
+        s: &Settings,
+        decision: &Decision,
+        silence: &Silence,
+    ) {
         self.seq += 1;
         let shown = Shown {
             seq: self.seq,
@@ -208,7 +226,7 @@ impl Journal {
             reason: decision.reason.to_string(),
             actions: decision.actions.iter().map(action_name).collect(),
             left_out: self.left_out,
-            evidence: Some(Evidence::of(o, memory, s, decision)),
+            evidence: Some(Evidence::of(o, memory, s, decision, silence)),
         };
         {
             let mut entries = self.reader.entries();

@@ -27,6 +27,7 @@ pub mod preflight;
 pub mod rest;
 
 mod alarm;
+mod archive;
 pub mod cli;
 pub mod fuzz_entry;
 pub mod hangup;

@@ -25,3 +25,16 @@ pub fn reloading() {
 pub fn stopping() {
     notify(&[NotifyState::Stopping]);
 }
+
+/// Whether a service manager receives these notifications.
+pub fn listens() -> bool {
+    std::env::var_os("NOTIFY_SOCKET").is_some()
+}
+
+/// Shows `status` in `systemctl status`, and asks for another two minutes before the agent is killed.
+pub fn still_stopping(status: &str) {
+    notify(&[
+        NotifyState::Status(status),
+        NotifyState::ExtendTimeoutUsec(120_000_000),
+    ]);
+}

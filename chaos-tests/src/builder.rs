@@ -31,6 +31,7 @@ pub struct Builder {
     etcd_networks: Vec<Arc<File>>,
     patroni: Vec<u16>,
     disks: bool,
+    slow_disks: bool,
 }
 
 impl Builder {
@@ -48,6 +49,7 @@ impl Builder {
             etcd_networks: Vec::new(),
             patroni: Vec::new(),
             disks: false,
+            slow_disks: false,
         }
     }
 
@@ -124,6 +126,12 @@ impl Builder {
         self
     }
 
+    /// Throttles the file systems of [`Builder::disks`]; see [`crate::throttle`].
+    pub fn slow_disks(mut self, slow: bool) -> Self {
+        self.slow_disks = slow;
+        self
+    }
+
     /// Sets the prefix of the name of the cluster's directory.
     pub fn prefix(mut self, prefix: &str) -> Self {
         prefix.clone_into(&mut self.prefix);
@@ -169,6 +177,7 @@ impl Builder {
                 home,
                 user.clone(),
                 self.etcd_networks.get(usize::from(index)).cloned(),
+                self.settings.old_store,
             ))
         });
         let etcds = etcds.collect::<Result<Vec<_>>>()?;
@@ -208,9 +217,13 @@ impl Builder {
         };
         let which = (index, self.etcds);
         let mut settings = self.settings.clone();
+        let mut device = None;
         if self.disks {
             let disk = directory(&dir, "disk", user)?;
-            disks::make(&disk)?;
+            match self.slow_disks {
+                true => device = Some(disks::make_slow(&disk)?),
+                false => disks::make(&disk)?,
+            }
             give(&disk, user)?;
             let data = serde_json::json!({ "postgresql": { "data_dir": disk.join("data") } });
             template::overlay(&mut settings.local, &data);
@@ -229,6 +242,7 @@ impl Builder {
             },
             software: Mutex::new(software),
             has_disk: self.disks,
+            device,
             libraries: binaries.libraries(),
             user: user.cloned(),
             network: self.networks.get(usize::from(index)).cloned(),
@@ -263,7 +277,7 @@ fn new_directory(prefix: &str) -> Result<PathBuf> {
     )
 }
 
-fn directory(dir: &Path, name: &str, user: Option<&User>) -> Result<PathBuf> {
+pub(crate) fn directory(dir: &Path, name: &str, user: Option<&User>) -> Result<PathBuf> {
     let path = dir.join(name);
     let made = std::fs::create_dir(&path);
     made.with_context(|| format!("create {}", path.display()))?;

@@ -127,7 +127,13 @@ impl Cluster {
     /// # Errors
     /// When that does not happen within `limit`; says what is missing.
     pub async fn settle(&self, limit: Duration) -> Result<Settled> {
-        wait::until("a healthy cluster", limit, || self.look()).await
+        let begun = Instant::now();
+        wait::until("a healthy cluster", limit, || async {
+            // Each check sends several requests to every member, so a long wait checks less often.
+            tokio::time::sleep(begun.elapsed() / 100).await;
+            self.look().await
+        })
+        .await
     }
 
     /// Waits until the cluster has been in the same healthy state for the time `rest`.

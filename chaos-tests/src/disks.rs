@@ -5,13 +5,17 @@
 //! disappear with the last process.
 
 use crate::process::tool;
+use crate::throttle::SlowDevice;
 use anyhow::{Context, Result};
 use nix::sched::{CloneFlags, unshare};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The size, which is enough for the data and for all WAL that is kept.
 const MEGABYTES: u64 = 4096;
+
+/// The size of a slow disk, which also holds the large database of the benchmark. The files are sparse.
+const SLOW_MEGABYTES: u64 = 16_384;
 
 /// Moves this process into a mount namespace of its own. Must be called before any other thread is started.
 ///
@@ -27,15 +31,47 @@ pub fn enter() -> Result<()> {
 /// # Errors
 /// When a tool fails, for example because there are no loop devices.
 pub fn make(at: &Path) -> Result<()> {
-    let image = at.with_extension("img");
-    let file = std::fs::File::create(&image);
-    let file = file.with_context(|| format!("create {}", image.display()))?;
-    file.set_len(MEGABYTES << 20).context("size a disk")?;
-    run("mkfs.ext4", &["-q".as_ref(), "-F".as_ref(), image.as_ref()])?;
+    let image = image(at, MEGABYTES)?;
     run(
         "mount",
         &["-o".as_ref(), "loop".as_ref(), image.as_ref(), at.as_ref()],
     )
+}
+
+/// Like [`make`], on a slow device.
+///
+/// # Errors
+/// When a tool fails, or the device cannot be throttled.
+pub fn make_slow(at: &Path) -> Result<SlowDevice> {
+    let device = SlowDevice::attach(&image(at, SLOW_MEGABYTES)?)?;
+    run("mount", &[device.path.as_ref(), at.as_ref()])?;
+    Ok(device)
+}
+
+/// Creates a file with an empty file system beside this directory.
+fn image(at: &Path, megabytes: u64) -> Result<PathBuf> {
+    let image = at.with_extension("img");
+    let file = std::fs::File::create(&image);
+    let file = file.with_context(|| format!("create {}", image.display()))?;
+    file.set_len(megabytes << 20).context("size a disk")?;
+    run("mkfs.ext4", &["-q".as_ref(), "-F".as_ref(), image.as_ref()])?;
+    Ok(image)
+}
+
+/// Creates a file that leaves the servers this many free bytes, and returns its path. Nothing is written, so this is
+/// fast on a slow disk, too.
+///
+/// # Errors
+/// When the disk has less free space than that.
+pub fn fill(at: &Path, free_bytes: u64) -> Result<PathBuf> {
+    let space = nix::sys::statvfs::statvfs(at).context("read the free space")?;
+    let size = (space.blocks_available() * space.fragment_size()).saturating_sub(free_bytes);
+    let file = at.join("filler");
+    run(
+        "fallocate",
+        &["-l".as_ref(), size.to_string().as_ref(), file.as_ref()],
+    )?;
+    Ok(file)
 }
 
 /// Unmounts the file system, even if a process still uses it.

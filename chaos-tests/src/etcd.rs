@@ -46,6 +46,7 @@ impl Etcd {
         dir: PathBuf,
         user: Option<User>,
         network: Option<Arc<File>>,
+        old_store: bool,
     ) -> Self {
         let name = format!("etcd{}", index + 1);
         let client = format!("http://{}", address(ports.etcd + index));
@@ -71,8 +72,8 @@ impl Etcd {
         let args = pairs
             .into_iter()
             .flat_map(|(key, value)| [key.into(), value])
-            // The v2 interface does no harm if nobody uses it.
-            .chain(["--enable-v2".into()])
+            // etcd 3.6 does not know this option.
+            .chain(old_store.then(|| "--enable-v2".into()))
             .collect();
         let process = Mutex::new(None);
         Self {

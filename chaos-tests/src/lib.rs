@@ -62,6 +62,7 @@ pub mod steps;
 pub mod store;
 pub mod systemd;
 pub mod template;
+pub mod throttle;
 pub mod wait;
 pub mod workload;
 

@@ -2,6 +2,7 @@
 
 use crate::http;
 use crate::process::{self, Launch, Process};
+use crate::throttle::SlowDevice;
 use anyhow::{Context, Result, bail};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, User};
@@ -64,6 +65,7 @@ pub struct Member {
     pub(crate) programs: Programs,
     pub(crate) software: Mutex<Software>,
     pub(crate) has_disk: bool,
+    pub(crate) device: Option<SlowDevice>,
     pub(crate) libraries: Option<PathBuf>,
     pub(crate) user: Option<User>,
     pub(crate) network: Option<Arc<File>>,

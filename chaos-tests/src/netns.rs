@@ -24,7 +24,7 @@ use std::process::Command;
 use std::sync::Arc;
 
 /// The address of the test program, etcd and HAProxy.
-const HUB: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
+pub const HUB: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
 /// The network of all members, for `pg_hba`.
 pub const SUBNET: &str = "10.77.0.0/24";
 /// Name of the bridge.

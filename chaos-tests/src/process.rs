@@ -7,7 +7,7 @@
 use anyhow::{Context, Result, bail};
 use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::{Signal, kill};
-use nix::sys::wait::{WaitPidFlag, waitpid};
+use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid, waitpid};
 use nix::unistd::{Pid, User, setgid, setgroups, setsid, setuid};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -214,6 +214,11 @@ fn adopt_orphans() {
         std::thread::spawn(|| {
             loop {
                 std::thread::sleep(REAP);
+                // Reading all of `/proc` is expensive, so first check whether any child has exited.
+                let peek = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
+                if waitid(Id::All, peek) == Ok(WaitStatus::StillAlive) {
+                    continue;
+                }
                 let own = own();
                 for (pid, _) in zombies_of(std::process::id().cast_signed()) {
                     // A child in this session was started as a plain command, whose caller waits for its status.

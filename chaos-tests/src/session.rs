@@ -2,8 +2,8 @@
 
 use crate::template::{SUPERUSER, SUPERUSER_PASSWORD};
 use anyhow::{Context, Result};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio_postgres::{AsyncMessage, Client, Config, NoTls};
 
@@ -11,6 +11,15 @@ use tokio_postgres::{AsyncMessage, Client, Config, NoTls};
 pub const CONNECT_LIMIT: Duration = Duration::from_millis(2400);
 /// Time limit for a query about the state of the server.
 pub const STATEMENT_LIMIT: Duration = Duration::from_millis(1500);
+
+/// The pause after a failed connection, if [`reconnect_slowly`] was called.
+static PAUSE: OnceLock<Duration> = OnceLock::new();
+
+/// Makes all clients of this program pause after a failed connection. A server in recovery starts a process for each
+/// attempt, so a long recovery would otherwise cost much CPU time. Write gaps become less exact.
+pub(crate) fn reconnect_slowly() {
+    PAUSE.get_or_init(|| Duration::from_millis(300));
+}
 
 /// Connects as the superuser. The flag is set when the server warns that a commit did not wait for a standby.
 pub(crate) async fn connect(port: u16, limit: Duration) -> Result<(Client, Arc<AtomicBool>)> {
@@ -25,6 +34,9 @@ pub(crate) async fn connect(port: u16, limit: Duration) -> Result<(Client, Arc<A
         .application_name("chaos")
         .connect_timeout(limit);
     let connected = tokio::time::timeout(limit, config.connect(NoTls)).await;
+    if let (Ok(Err(_)), Some(pause)) = (&connected, PAUSE.get()) {
+        tokio::time::sleep(*pause).await;
+    }
     let (client, mut connection) = connected
         .context(TimedOut)?
         .context("connect to PostgreSQL")?;

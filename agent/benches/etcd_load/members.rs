@@ -89,6 +89,7 @@ pub async fn start(number: usize, mut endpoints: Vec<String>) -> Members {
         length: lease(),
         modified: write(leader, keys).await,
         seq: record.seq,
+        unvouched: false,
     };
     leader.keeper().set(LeaseGoal::Record {
         ttl: Timing::default().ttl(),

@@ -62,7 +62,7 @@ pub const KEYS: &[Key] = &[
     key("name", Text, "required", "Name of this member, unique in the cluster.").env("PATRONI_NAME"),
     key("scope", Text, "required", "Name of the cluster.").env("PATRONI_SCOPE"),
     key("namespace", Text, "/service", "Prefix of all keys in etcd.").env("PATRONI_NAMESPACE"),
-    key("site", Text, "", "Location of this member, such as a data centre. `gardenctl list` shows it. A member is cloned from an eligible member in the same site if possible. Among standbys with the same WAL position, a standby in the leader's site is promoted.").env("PATRONI_SITE"),
+    key("site", Text, "", "Location of this member, such as a data centre. `gardenctl list` shows it. A member is cloned from an eligible member in the same site if possible. Among equally fit standbys with the same WAL position, a standby in the leader's site is promoted.").env("PATRONI_SITE"),
     key("thread_pool_size", Number(5), "5", "Accepted, without effect.").env("PATRONI_THREAD_POOL_SIZE"),
     key("thread_stack_size", Amount, "512kB", "Accepted, without effect.").env("PATRONI_THREAD_STACK_SIZE"),
 
@@ -138,11 +138,11 @@ pub const KEYS: &[Key] = &[
     key("bootstrap.dcs.ttl", Whole, "30", "Time to live of the leader lock and the member keys, in seconds; at least 20. It is the leader's lease only with a Patroni member, with garden.record_lease off or with garden.profile ttl. By default garden.patience determines the lease."),
     key("bootstrap.dcs.loop_wait", Whole, "10", "Seconds between two checks while nothing happens."),
     key("bootstrap.dcs.retry_timeout", Whole, "10", "Seconds for which failed requests to etcd and PostgreSQL are tried again."),
-    key("bootstrap.dcs.maximum_lag_on_failover", Whole, "1048576", "Maximum lag, in bytes, of a standby that may be promoted."),
+    key("bootstrap.dcs.maximum_lag_on_failover", Whole, "1048576", "Maximum lag, in bytes, of a standby that may be promoted. In synchronous mode, WAL that the synchronous standbys had not received does not count."),
     key("bootstrap.dcs.maximum_lag_on_syncnode", Whole, "-1", "Lag, in bytes, above which a synchronous standby is replaced; -1: no limit."),
     key("bootstrap.dcs.max_timelines_history", Whole, "0", "Entries of the timeline history to keep; 0: all."),
-    key("bootstrap.dcs.primary_start_timeout", Amount, "300", "Seconds that a crashed primary has to recover before a failover."),
-    key("bootstrap.dcs.primary_stop_timeout", Amount, "0", "Seconds that PostgreSQL has to stop in a switchover, manual failover or agent shutdown, with or without synchronous replication; 0: no limit."),
+    key("bootstrap.dcs.primary_start_timeout", Amount, "300", "Seconds that a crashed primary has to recover before a failover; with asynchronous commits also after a reboot."),
+    key("bootstrap.dcs.primary_stop_timeout", Amount, "0", "Seconds that PostgreSQL has to stop in a switchover, manual failover or agent shutdown, with or without synchronous replication; 0: as long as it makes progress."),
     key("bootstrap.dcs.master_start_timeout", Amount, "", "Old name of primary_start_timeout."),
     key("bootstrap.dcs.master_stop_timeout", Amount, "", "Old name of primary_stop_timeout."),
     key("bootstrap.dcs.primary_race_backoff", Whole, "", "Seconds that a standby waits before it joins the leader race, in case the old primary is still running. A value above 0 disables garden.quorum_failover."),
@@ -227,7 +227,7 @@ pub const KEYS: &[Key] = &[
     key("postgresql.callbacks.on_role_change", Text, "", "PostgreSQL was promoted or demoted."),
     key("postgresql.pre_promote", Text, "", "Command that runs before a promotion; if it fails, there is no promotion."),
     key("postgresql.before_stop", Text, "", "Command that runs before PostgreSQL is stopped."),
-    key("postgresql.pg_ctl_timeout", Amount, "60", "Seconds that a start or stop of PostgreSQL may take."),
+    key("postgresql.pg_ctl_timeout", Amount, "60", "Seconds that a start or stop of PostgreSQL may take. A shutdown without progress for this long becomes an immediate one."),
     key("postgresql.use_slots", Flag, "true", "Ignored here: it belongs to the dynamic configuration."),
     key("postgresql.use_unix_socket", Flag, "false", "Connect to the local PostgreSQL by Unix socket."),
     key("postgresql.use_unix_socket_repl", Flag, "false", "Use a Unix socket for local replication connections."),
@@ -287,7 +287,7 @@ impl From<&Setting> for Key {
 #[rustfmt::skip]
 const TAGS: &[Key] = &[
     key("nofailover", Flag, "false", "This member never becomes the leader."),
-    key("failover_priority", Number(0), "1", "Among standbys with the same WAL position, the standby with the highest number is promoted; 0: never promoted."),
+    key("failover_priority", Number(0), "1", "Among equally fit standbys with the same WAL position, the standby with the highest number is promoted; 0: never promoted."),
     key("nosync", Flag, "false", "This member is never a synchronous standby."),
     key("sync_priority", Number(0), "1", "The highest number is the first choice as a synchronous standby; 0: never."),
     key("noloadbalance", Flag, "false", "Replica health checks return 503."),
@@ -422,7 +422,12 @@ mod tests {
         assert!(of("").contains(&"postgresql") && !of("").contains(&"postgresql.listen"));
         assert_eq!(
             of("garden"),
-            ["pooler_authentication", "compact_etcd", "pid_namespace"]
+            [
+                "pooler_authentication",
+                "compact_etcd",
+                "pid_namespace",
+                "bootstrap_exit_status"
+            ]
         );
         assert!(of("restapi").contains(&"authentication"));
     }

@@ -25,11 +25,7 @@ pub(super) fn unknown_keys(doc: &Map<String, Value>, origins: &Origins) -> Vec<S
     dynamic_only.retain(|key| !top.contains(key));
     for key in doc.keys() {
         if dynamic_only.contains(&key.as_str()) {
-            notes.push(format!(
-                "{}: {key} is ignored here: it belongs to the dynamic configuration (gardenctl \
-                 edit-config), whose initial values are in bootstrap.dcs",
-                origins.of(key)
-            ));
+            notes.push(misplaced(key, origins));
         } else if !top.contains(&key.as_str()) {
             notes.push(match keys::sections_with(key).join(" or ").as_str() {
                 "" => unknown(key, key, &top, origins),
@@ -48,7 +44,13 @@ pub(super) fn unknown_keys(doc: &Map<String, Value>, origins: &Origins) -> Vec<S
             continue;
         };
         for key in map.keys().filter(|key| !known.contains(&key.as_str())) {
-            notes.push(unknown(&format!("{section}.{key}"), key, &known, origins));
+            let path = format!("{section}.{key}");
+            notes.push(
+                match keys::of(&format!("bootstrap.dcs.{section}")).contains(&key.as_str()) {
+                    true => misplaced(&path, origins),
+                    false => unknown(&path, key, &known, origins),
+                },
+            );
         }
     }
     if let Some(map) = doc.get("postgresql").and_then(Value::as_object) {
@@ -66,6 +68,14 @@ pub(super) fn unknown_keys(doc: &Map<String, Value>, origins: &Origins) -> Vec<S
         }
     }
     notes
+}
+
+fn misplaced(path: &str, origins: &Origins) -> String {
+    format!(
+        "{}: {path} is ignored here: it belongs to the dynamic configuration (gardenctl edit-config), whose initial \
+         values are in bootstrap.dcs",
+        origins.of(path)
+    )
 }
 
 fn unknown(path: &str, key: &str, known: &[&str], origins: &Origins) -> String {

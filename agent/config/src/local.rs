@@ -18,11 +18,13 @@ pub struct LocalConfig {
     origins: Origins,
     notes: Vec<String>,
     /// Messages about unquoted passwords that YAML has altered, such as `0123`. A member of an
-    /// existing cluster uses the altered passwords, as in Patroni. A bootstrap is refused, because
+    /// existing cluster uses the altered passwords, as in Patroni. `--validate-config` refuses them for a new one, because
     /// it would set passwords that the operator does not know.
     pub(super) changed_passwords: Vec<String>,
     /// The warnings about invisible and look-alike characters, which may be the cause of any configuration error.
     pub(super) odd_characters: Vec<String>,
+    /// The warnings about passwords in the file that a variable overrides.
+    pub(super) shadowed: Vec<String>,
 }
 
 /// A wrapper whose `Debug` prints only the top-level keys, because the document contains passwords.
@@ -50,6 +52,7 @@ impl LocalConfig {
             notes,
             changed_passwords: Vec::new(),
             odd_characters: Vec::new(),
+            shadowed: Vec::new(),
         }
     }
 
@@ -65,7 +68,7 @@ impl LocalConfig {
 
     /// Whether two configurations are equal by Patroni's comparison, so that a reload changes nothing.
     pub fn same(&self, other: &Self) -> bool {
-        super::merge::same_map(self.doc(), other.doc())
+        super::merge::same_map(self.doc(), other.doc()) && self.shadowed == other.shadowed
     }
 
     /// Combines this configuration with the dynamic configuration. Also returns warnings: [`LocalConfig::notes`], and
@@ -85,6 +88,7 @@ impl LocalConfig {
                     None => error,
                 },
             )?;
+        let own = self.notes.iter().chain(&warnings).cloned().collect();
         if let Some(bootstrap) = &mut config.bootstrap {
             let problems = self.changed_passwords.iter().cloned();
             bootstrap.problems.extend(problems);
@@ -95,6 +99,8 @@ impl LocalConfig {
             .chain(dynamic::ineffective(&dynamic))
             .map(|problem| format!("dynamic configuration: {problem}"));
         let notes = self.notes.iter().cloned().chain(problems).chain(warnings);
+        // `doctor` reports mistakes in the dynamic configuration by itself.
+        config.warnings = own;
         Ok((config, notes.collect()))
     }
 

@@ -43,6 +43,8 @@ pub struct AgentConfig {
     /// The dotted keys of access rules (`pg_hba`, `pg_ident`, `allowlist`) that are not in force because they are
     /// invalid.
     pub unread_rules: Vec<String>,
+    /// The warnings about this member's configuration, as they are logged.
+    pub warnings: Vec<String>,
 }
 
 /// The part of the configuration that gardenctl needs. Settings that only a member has are optional.

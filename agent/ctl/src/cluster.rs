@@ -11,6 +11,9 @@ use proto::dcs::{ClusterView, MemberRecord, Snapshot, Txn};
 use proto::ids::MemberName;
 use proto::overview::{EtcdState, Facts, Reports};
 use proto::rest::live::Heard;
+use proto::rest::profile::Profile;
+use proto::time::WallTime;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Timeout of one read or write in etcd.
@@ -36,6 +39,9 @@ pub struct Cluster {
     pub heard: Heard,
     /// The response of each agent to `GET /garden`. Empty while etcd is unavailable.
     pub words: Reports,
+    /// The members' values in force, after they were requested.
+    pub profiles: BTreeMap<MemberName, Profile>,
+    etcd_needs_leader: bool,
     etcd: EtcdClient,
 }
 
@@ -58,6 +64,8 @@ impl Cluster {
             etcd_full: false,
             heard: Heard::default(),
             words: Reports::new(),
+            profiles: BTreeMap::new(),
+            etcd_needs_leader: false,
             etcd,
         }
     }
@@ -78,6 +86,21 @@ impl Cluster {
             },
             heard: self.heard.clone(),
             reports: self.words.clone(),
+            profiles: self.profiles.clone(),
+            receipts: Vec::new(),
+            etcd_needs_leader: self.etcd_needs_leader,
+            now: WallTime(jiff::Timestamp::now().as_millisecond()),
+        }
+    }
+
+    /// Finds out whether etcd would survive the loss of the leader's machine, for the forecast.
+    pub async fn add_etcd_majority(&mut self) {
+        if let Some(host) = self
+            .facts()
+            .leader_host()
+            .filter(|_| self.etcd_away.is_none())
+        {
+            self.etcd_needs_leader = self.etcd.depends_on(&host).await == Some(true);
         }
     }
 

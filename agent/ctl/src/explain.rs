@@ -11,6 +11,7 @@ use hyper::Method;
 use proto::core::reason::with_advice;
 use proto::dcs::MemberRecord;
 use proto::ids::MemberName;
+use proto::overview::WayOut;
 use proto::overview::{problems, tree, verdict};
 use proto::rest::live::SILENT;
 use serde_json::Value;
@@ -20,7 +21,8 @@ const INDENT: usize = 4;
 
 /// `explain`.
 pub async fn explain(session: &Session, args: Explain) -> CtlResult<()> {
-    let cluster = session.look_or(args.cluster.as_deref(), args.group).await?;
+    let mut cluster = session.look_or(args.cluster.as_deref(), args.group).await?;
+    cluster.add_etcd_majority().await;
     // Most commands take the cluster name first, so operators often pass it here instead of a member.
     let is_member = |name: &&str| *name != cluster.scope || cluster.member(name).is_some();
     let members: Vec<_> = match args.member.as_deref().filter(is_member) {
@@ -51,6 +53,12 @@ pub async fn explain(session: &Session, args: Explain) -> CtlResult<()> {
     }
     if let Some(why) = problems::commits_blocked(&facts) {
         print(&format!("Writes: {why}."), 0);
+    }
+    if let Some(way_out) = WayOut::of(&facts) {
+        print(
+            &format!("To restore writes now: {}.", way_out.text(&facts.scope)),
+            0,
+        );
     }
     print(&format!("Failover: {}.", verdict::failover_line(&facts)), 0);
     Ok(())
@@ -113,6 +121,9 @@ fn words(scope: &str, name: &MemberName, document: &Value) -> Vec<String> {
         None => String::from("it has just been started and has not decided anything yet"),
         Some((reason, advice)) => format!("{} [{rule}]", with_advice(reason, advice.as_deref())),
     });
+    if let Some(step) = text("preparation").filter(|_| !rule.ends_with("-prepare")) {
+        lines.push(format!("it is preparing a restart: {step}"));
+    }
     if let Some(left) = number("lease_remaining_ms") {
         lines.push(format!("its lease lasts for another {left} ms"));
     }

@@ -10,7 +10,8 @@ use super::session::{REQUEST_LIMIT, Session};
 use super::{say, sayn};
 use garden_client::http::{HttpError, HttpResponse};
 use garden_config::value::python_repr;
-use hyper::Method;
+use proto::overview::differences;
+
 use proto::config::Tags;
 use proto::core::judge::failsafe;
 use proto::dcs::{FailoverRecord, Key, MemberRecord, Op, Txn};
@@ -55,7 +56,7 @@ struct OperatorRequest {
 /// `switchover`.
 pub async fn switchover(session: &Session, args: Switchover) -> CtlResult<()> {
     let scope = session.scope_or(args.cluster_name.as_deref())?;
-    let cluster = members::read_and_show(session, scope, args.group).await?;
+    let mut cluster = members::read_and_show(session, scope, args.group).await?;
     let force = args.force.force;
     let leader = switchover_leader(&cluster, args.leader, force)?;
     let named = match &args.site {
@@ -63,6 +64,10 @@ pub async fn switchover(session: &Session, args: Switchover) -> CtlResult<()> {
         None => args.candidate,
     };
     let candidate = candidate(&cluster, Kind::Switchover, named, force)?;
+    if !args.now {
+        session.add_profiles(&mut cluster).await;
+    }
+    print_differences(&cluster, candidate.as_deref());
     let when = match (args.scheduled, force) {
         (Some(when), _) => when,
         (None, true) => String::from("now"),
@@ -88,6 +93,21 @@ pub async fn switchover(session: &Session, args: Switchover) -> CtlResult<()> {
         now: args.now,
     };
     go(session, &cluster, wish, force).await
+}
+
+fn print_differences(cluster: &Cluster, candidate: Option<&str>) {
+    let facts = cluster.facts();
+    let found = match candidate {
+        None | Some("") => differences::all(&facts),
+        Some(name) => differences::if_it_led(&facts, &name.into()),
+    };
+    for text in found
+        .into_iter()
+        .map(|one| one.text)
+        .chain(differences::of_any_change(&facts))
+    {
+        console::note(&text);
+    }
 }
 
 /// `failover`.
@@ -346,6 +366,9 @@ fn advice(cluster: &Cluster, wish: &OperatorRequest, refusal: &str) -> String {
     if refusal.contains("clients cannot be held") {
         return String::from("the leader is unchanged; `gardenctl doctor` checks the poolers");
     }
+    if refusal.contains("was cancelled") {
+        return String::from("the leader is unchanged");
+    }
     if refusal.contains("leader name does not match") {
         return String::from("another member leads by now: `gardenctl list` shows which");
     }
@@ -399,15 +422,10 @@ async fn ask(
     if wish.now {
         body.insert("now".into(), json!(true));
     }
-    let send = |endpoint| {
-        session.request(
-            record,
-            Method::POST,
-            Some(endpoint),
-            Some(to_text(&body)),
-            REQUEST_LIMIT,
-        )
-    };
+    if record.capabilities.is_some() {
+        body.insert("wait".into(), json!(true));
+    }
+    let send = |endpoint| session.await_work(record, endpoint, Some(to_text(&body)), REQUEST_LIMIT);
     let answer = send(wish.kind.name()).await?;
     // Very old versions of Patroni have only `/failover`.
     let unknown = answer.status.as_u16() == 501

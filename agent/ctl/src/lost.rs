@@ -14,9 +14,10 @@ use proto::lost::{Table, Tail};
 use proto::overview::receipt::{self, Receipt};
 use proto::time::WallTime;
 use serde_json::{Value, json};
+use std::io::IsTerminal;
 
 /// The number of journal entries that an agent keeps in memory.
-const JOURNAL_ENTRIES: u32 = 500;
+pub const JOURNAL_ENTRIES: u32 = 500;
 
 const ROUTE: &str = "garden/lost";
 
@@ -30,7 +31,7 @@ pub async fn lost(session: &Session, args: Lost) -> CtlResult<()> {
     }
     let mut records = Records::fetch(session, &cluster, JOURNAL_ENTRIES).await;
     add_tables_and_paths(session, &cluster, &mut records).await;
-    let receipts = receipt::all(&records.sources(&cluster));
+    let mut receipts = receipt::all(&records.sources(&cluster));
     match args.format {
         Format::Pretty if receipts.is_empty() => {
             say!(
@@ -40,6 +41,10 @@ pub async fn lost(session: &Session, args: Lost) -> CtlResult<()> {
         }
         Format::Pretty => {
             let caption = format!("Cluster: {}", cluster.scope);
+            // A person looks for the losses; scripts get every row.
+            if std::io::stdout().is_terminal() {
+                shorten(&mut receipts);
+            }
             sayn!(
                 "{}",
                 summary(&receipts).draw(Some(&caption), Screen::of_output())
@@ -118,6 +123,19 @@ async fn approve(session: &Session, cluster: &Cluster, member: &str) -> CtlResul
     Ok(())
 }
 
+/// Removes the changes without a loss, except for the last three.
+fn shorten(receipts: &mut Vec<Receipt>) {
+    let harmless = |receipt: &mut Receipt| {
+        receipt.lost() == Some(0) && receipt.tails.iter().all(|tail| !tail.may_hold_commits())
+    };
+    let hidden = receipts
+        .extract_if(..receipts.len().saturating_sub(3), harmless)
+        .count();
+    if hidden > 0 {
+        say!("Earlier changes of leader that lost nothing: {hidden}; --format tsv lists them.");
+    }
+}
+
 fn summary(receipts: &[Receipt]) -> Sheet {
     let row = |receipt: &Receipt| {
         vec![
@@ -193,7 +211,9 @@ fn details(cluster: &Cluster, receipt: &Receipt) {
         }
         if tail.commits_with_unknown_tables > 0 {
             let early = tail.commits_with_unknown_tables;
-            say!("{early} of them began before that position, and may have changed other tables.");
+            say!(
+                "{early} of them may have changed other tables: they began before that position, ran TRUNCATE or DROP, or logged no rows."
+            );
         }
         // List the tables only for the member that lost the most: the others lost a subset of the same commits.
         if index == 0 && !tail.tables.is_empty() {

@@ -309,7 +309,12 @@ pub async fn flush(session: &Session, args: Flush) -> CtlResult<()> {
             let chosen = choose(&cluster, named, args.role, force, Purpose::Flush)?;
             confirmed(&chosen, force, Purpose::Flush)?;
             for (name, record) in chosen {
-                if record.scheduled_restart.is_some() {
+                let report = cluster
+                    .words
+                    .get(name)
+                    .and_then(|report| report.as_ref().ok());
+                let prepares = report.is_some_and(|report| report.get("preparation").is_some());
+                if prepares || record.scheduled_restart.is_some() {
                     flush_one(session, (name, record), Quiet::Never).await?;
                 } else {
                     say!("No scheduled restart for member {name}");
@@ -317,14 +322,48 @@ pub async fn flush(session: &Session, args: Flush) -> CtlResult<()> {
             }
             Ok(())
         }
+        "archive-gap" => accept_gap(session, &args).await,
         "switchover" => flush_switchover(session, &args.cluster_name, args.group).await,
         other => Err(super::args::Cli::command()
             .error(
                 clap::error::ErrorKind::InvalidValue,
-                format!("'{other}' is not one of 'restart', 'switchover'"),
+                format!("'{other}' is not one of 'restart', 'switchover', 'archive-gap'"),
             )
             .into()),
     }
+}
+
+async fn accept_gap(session: &Session, args: &Flush) -> CtlResult<()> {
+    let cluster = session.look(&args.cluster_name, args.group).await?;
+    let facts = cluster.facts();
+    let reports_gap = |(name, _): &Chosen<'_>| {
+        facts
+            .report(name)
+            .is_some_and(|report| report.get("archive_gap").is_some())
+    };
+    let members: Vec<_> = cluster.members().filter(reports_gap).collect();
+    if members.is_empty() {
+        say!("No member reports a gap in the archive");
+    } else if !args.force.force
+        && !confirm(
+            "The members delete the WAL that they kept for the gap. Have you taken a new backup?",
+        )?
+    {
+        return crate::error::declined("Aborted flush");
+    }
+    for (name, record) in members {
+        let answer = session
+            .demand(name, record, Method::DELETE, "garden/archive", None)
+            .await?;
+        match answer.status.as_u16() {
+            200 | 404 => say!("Success: flush archive-gap for member {name}"),
+            code => say!(
+                "Failed: flush archive-gap for member {name}, status code={code}, ({})",
+                answer.text()
+            ),
+        }
+    }
+    Ok(())
 }
 
 /// Whether a success is reported.
@@ -341,6 +380,9 @@ async fn flush_one(session: &Session, member: Chosen<'_>, quiet: Quiet) -> CtlRe
         .await?;
     match answer.status.as_u16() {
         200 if quiet == Quiet::WhenDone => {}
+        200 if answer.text() == "restart cancelled" => {
+            say!("Success: restart cancelled for member {name}")
+        }
         200 => say!("Success: flush scheduled restart for member {name}"),
         code => say!(
             "Failed: flush scheduled restart for member {name}, status code={code}, ({})",
@@ -358,7 +400,10 @@ async fn flush_switchover(session: &Session, scope: &str, group: Group) -> CtlRe
         .as_ref()
         .is_some_and(|r| r.scheduled_at.is_some());
     if !scheduled {
-        say!("No pending scheduled switchover");
+        match cancel_preparation(session, &cluster).await {
+            Some(text) => say!("Success: {text}"),
+            None => say!("No pending scheduled switchover"),
+        }
         return Ok(());
     }
     for (name, record) in cluster.leader_first() {
@@ -398,6 +443,21 @@ async fn flush_switchover(session: &Session, scope: &str, group: Group) -> CtlRe
         console::timestamp()
     );
     clear_switchover(&cluster).await
+}
+
+/// The leader's response if it has cancelled a switchover. Only the leader knows whether its primary still runs.
+async fn cancel_preparation(session: &Session, cluster: &Cluster) -> Option<String> {
+    cluster.view.failover.as_ref()?;
+    let (_, leader) = cluster.leader_member()?;
+    let request = session.request(
+        leader,
+        Method::DELETE,
+        Some("switchover"),
+        None,
+        QUESTION_LIMIT,
+    );
+    let response = request.await.ok()?;
+    response.status.is_success().then(|| response.text())
 }
 
 async fn clear_switchover(cluster: &Cluster) -> CtlResult<()> {

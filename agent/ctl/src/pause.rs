@@ -7,6 +7,7 @@ use super::error::{CtlError, CtlResult, chain, declined, says};
 use super::members;
 use super::session::{REQUEST_LIMIT, Session};
 use super::{say, sayn};
+use crate::args::Resume;
 use hyper::Method;
 use proto::ids::{MemberName, Revision};
 use proto::rest::json::to_text;
@@ -17,35 +18,37 @@ use std::time::Duration;
 /// Interval between reads of the cluster.
 const POLL: Duration = Duration::from_secs(1);
 
-/// `pause` when `wanted`, else `resume`.
-pub async fn pause(session: &Session, args: Pause, wanted: bool) -> CtlResult<()> {
+/// `pause`.
+pub async fn pause(session: &Session, args: Pause) -> CtlResult<()> {
+    set(session, args, true, false).await
+}
+
+/// `resume`.
+pub async fn resume(session: &Session, args: Resume) -> CtlResult<()> {
+    set(session, args.pause, false, !args.old_primary_is_down).await
+}
+
+/// Begins or ends the pause. With `through_primary`, only the agent of a possible primary may make the change.
+async fn set(session: &Session, args: Pause, wanted: bool, through_primary: bool) -> CtlResult<()> {
     let cluster = session
         .cluster_or(args.cluster_name.as_deref(), args.group)
         .await?;
     if cluster.config.pause == wanted {
-        let (how, other) = if wanted {
-            ("already", "resume")
-        } else {
-            ("not", "pause")
-        };
-        return says(
-            format!("Cluster is {how} paused"),
-            format!("nothing to do; the opposite is `gardenctl {other}`"),
-        );
+        return nothing_to_do(wanted);
     }
     let (verb, done) = if wanted {
         ("pause", "paused")
     } else {
         ("resume", "resumed")
     };
-    if let Some(leader) = lost_leader(&cluster).filter(|_| !wanted) {
-        tracing::warn!(
-            "{leader} has not released the leader lock, and its agent is gone. Another member takes over in a few seconds: \
-             if PostgreSQL on {leader} still runs, stop it now"
-        );
-    }
     let body = to_text(&json!({"pause": wanted.then_some(true)}));
-    for (name, record) in cluster.leader_first() {
+    let primary = if through_primary {
+        possible_primary(&cluster).await
+    } else {
+        None
+    };
+    let members = cluster.leader_first().into_iter();
+    for (name, record) in members.filter(|(name, _)| primary.is_none_or(|only| only == *name)) {
         let answer = session
             .request(
                 record,
@@ -82,18 +85,58 @@ pub async fn pause(session: &Session, args: Pause, wanted: bool) -> CtlResult<()
             }
         }
     }
+    unreachable(primary)
+}
+
+/// The holder of `/record`, unless its machine refuses connections to PostgreSQL. In pause its primary has no deadline,
+/// and only its own agent can set one again.
+async fn possible_primary(cluster: &Cluster) -> Option<&MemberName> {
+    let record = &cluster.view.record.as_ref()?.record;
+    if record.state != proto::dcs::RecordState::Held || cluster.config.standby_cluster.is_some() {
+        return None;
+    }
+    let url = cluster
+        .view
+        .member(&record.owner)
+        .and_then(|member| member.conn_url.as_deref());
+    let Some(address) = url.and_then(|url| url.split('/').nth(2)) else {
+        return Some(&record.owner);
+    };
+    match tokio::time::timeout(POLL, tokio::net::TcpStream::connect(address)).await {
+        Ok(Err(err)) if err.kind() == std::io::ErrorKind::ConnectionRefused => None,
+        _ => Some(&record.owner),
+    }
+}
+
+fn nothing_to_do(paused: bool) -> CtlResult<()> {
+    let (how, other) = if paused {
+        ("already", "resume")
+    } else {
+        ("not", "pause")
+    };
     says(
-        "Can not find accessible cluster member",
-        "check that the agents run; `gardenctl doctor` shows the response of each agent",
+        format!("Cluster is {how} paused"),
+        format!("nothing to do; the opposite is `gardenctl {other}`"),
     )
 }
 
-/// The leader, if its agent has disappeared while the cluster is paused. Its PostgreSQL may still run, because nothing
-/// stops it during a pause.
-fn lost_leader(cluster: &Cluster) -> Option<&MemberName> {
-    let record = &cluster.view.record.as_ref()?.record;
-    let is_held = record.state == proto::dcs::RecordState::Held;
-    (is_held && cluster.view.member(&record.owner).is_none()).then_some(&record.owner)
+/// The error if no agent has accepted the change.
+fn unreachable(primary: Option<&MemberName>) -> CtlResult<()> {
+    let Some(leader) = primary else {
+        return says(
+            "Can not find accessible cluster member",
+            "check that the agents run; `gardenctl doctor` shows the response of each agent",
+        );
+    };
+    says(
+        format!(
+            "{leader} has not released the leader lock, and its agent is down or cannot reach etcd. Another member would \
+             take over while its PostgreSQL may still take writes"
+        ),
+        format!(
+            "repair the agent of {leader}. Or make sure that its PostgreSQL is down and stays down, and add --old-primary-is-down"
+        ),
+    )
 }
 
 /// Waits until all member keys show the wanted pause state. After the timeout, returns a message

@@ -99,7 +99,9 @@ fn line(what: &str, since: Duration, states: &[(String, Value)]) -> String {
             text.push_str(&format!("; {name}: {copying}"));
             continue;
         }
-        let said = document.get("reason").or_else(|| document.get("state"));
+        let said = ["preparation", "reason", "state"]
+            .into_iter()
+            .find_map(|key| document.get(key));
         let said = said.and_then(Value::as_str).unwrap_or("no answer");
         text.push_str(&format!("; {name}: {said}"));
         if let Some(bytes) = document.get("copied_bytes").and_then(Value::as_u64) {

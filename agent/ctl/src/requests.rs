@@ -15,6 +15,7 @@ use proto::ids::MemberName;
 use proto::lease::peer::{self, Identity};
 use proto::overview::NoReport;
 use proto::rest::live::{self, Answer};
+use proto::rest::profile::Profile;
 use proto::rest::records;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
@@ -27,6 +28,9 @@ pub type Answers = BTreeMap<MemberName, Result<HttpResponse, HttpError>>;
 
 /// Timeout of a status request, short enough for `list` to show a dead member within two seconds.
 pub const ASK_LIMIT: Duration = Duration::from_secs(1);
+
+/// An agent takes up to 6 s for its profile.
+const PROFILE_LIMIT: Duration = Duration::from_secs(7);
 
 impl Session {
     /// Updates the member data that was read from etcd with the status that each agent reports now.
@@ -62,6 +66,25 @@ impl Session {
             Some((name, words))
         };
         cluster.words = told.into_iter().filter_map(words).collect();
+    }
+
+    /// Requests the values in force from the running agents that have responded to [`Self::refresh`].
+    pub async fn add_profiles(&self, cluster: &mut Cluster) {
+        let mut urls = cluster.contacts();
+        urls.retain(|name, _| {
+            cluster.words.get(name).is_some_and(Result::is_ok)
+                && cluster
+                    .view
+                    .member(name)
+                    .is_some_and(|record| record.is_running())
+        });
+        let answers = self
+            .ask_all(&cluster.scope, &urls, Some("garden/profile"), PROFILE_LIMIT)
+            .await;
+        cluster.profiles = answers
+            .into_iter()
+            .filter_map(|(name, answer)| Some((name, Profile::parse(&answer.ok()?.json().ok()?)?)))
+            .collect();
     }
 
     /// Builds the cluster from the members' responses while etcd is unavailable; `None` if no member responds.

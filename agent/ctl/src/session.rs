@@ -33,6 +33,9 @@ pub const REQUEST_LIMIT: Duration = Duration::from_secs(300);
 /// Timeout of a request to which an agent responds immediately.
 pub const QUESTION_LIMIT: Duration = Duration::from_secs(5);
 
+/// A long request is given up when its agent has shown no sign of life for this long.
+const SILENCE_LIMIT: Duration = Duration::from_secs(30);
+
 /// Number of retries after a connection has failed or was broken.
 const RETRIES: u32 = 3;
 
@@ -284,6 +287,37 @@ impl Session {
         }
     }
 
+    /// Sends a `POST` whose duration grows with the database. garden-agent ends such work when it makes no progress, so
+    /// it is awaited for as long as it responds to other requests. Patroni gets `limit`.
+    pub async fn await_work(
+        &self,
+        record: &MemberRecord,
+        endpoint: &str,
+        body: Option<String>,
+        limit: Duration,
+    ) -> Result<HttpResponse, HttpError> {
+        let send = |limit| self.request(record, Method::POST, Some(endpoint), body, limit);
+        if record.capabilities.is_none() {
+            return send(limit).await;
+        }
+        let silence = async {
+            let mut heard = std::time::Instant::now();
+            while heard.elapsed() < SILENCE_LIMIT {
+                tokio::time::sleep(QUESTION_LIMIT).await;
+                let alive = self
+                    .request(record, Method::GET, Some("liveness"), None, QUESTION_LIMIT)
+                    .await;
+                if alive.is_ok_and(|response| response.status.is_success()) {
+                    heard = std::time::Instant::now();
+                }
+            }
+        };
+        tokio::select! {
+            response = send(Duration::MAX) => response,
+            () = silence => Err(HttpError::Timeout(SILENCE_LIMIT)),
+        }
+    }
+
     /// Sends a request, and fails the command if the member does not respond.
     pub async fn demand(
         &self,
@@ -293,14 +327,18 @@ impl Session {
         endpoint: &str,
         body: Option<String>,
     ) -> CtlResult<HttpResponse> {
-        let limit = if endpoint == "restart" {
-            RESTART_LIMIT
-        } else {
-            REQUEST_LIMIT
+        let answer = match (&method, endpoint) {
+            (&Method::POST, "restart") => {
+                self.await_work(record, endpoint, body, RESTART_LIMIT).await
+            }
+            (&Method::POST, "switchover" | "garden/checkpoint" | "garden/analyze") => {
+                self.await_work(record, endpoint, body, REQUEST_LIMIT).await
+            }
+            _ => {
+                self.request(record, method, Some(endpoint), body, REQUEST_LIMIT)
+                    .await
+            }
         };
-        let answer = self
-            .request(record, method, Some(endpoint), body, limit)
-            .await;
         answer.map_err(|source| CtlError::Member {
             member: name.to_string(),
             source,

@@ -27,6 +27,7 @@ pub async fn timeline(session: &Session, args: Timeline) -> CtlResult<()> {
         );
         return Ok(());
     };
+    let change = change.with_hold(&cluster.view);
     let receipts = receipt::all(&records.sources(&cluster));
     let receipt = receipts.iter().rfind(|receipt| receipt.is_of(&change));
     let (above, below) = summary(

@@ -12,6 +12,8 @@ pub enum Exit {
     Failure,
     /// The command line is not understood.
     Usage,
+    /// The bootstrap has failed, and `garden.bootstrap_exit_status` is on.
+    BootstrapFailed,
     /// Normal exit, but the last log records could not be written.
     LogLost,
 }
@@ -23,6 +25,7 @@ impl Exit {
             Self::Success => 0,
             Self::Failure => 1,
             Self::Usage => 2,
+            Self::BootstrapFailed => proto::core::decision::BOOTSTRAP_FAILED,
             Self::LogLost => 5,
         }
     }

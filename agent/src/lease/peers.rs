@@ -249,6 +249,13 @@ impl Peers {
         Some(answer.ok().filter(|a| a.status.is_success())?.text())
     }
 
+    /// The JSON document of a route; `None` unless the member responds with status 200 within `limit`.
+    pub async fn document(&self, api_url: &str, route: &str, limit: Duration) -> Option<Value> {
+        let url = sibling_url(api_url, route).ok()?;
+        let answer = self.client().request(Method::GET, &url, None, limit).await;
+        answer.ok().filter(|a| a.status.is_success())?.json().ok()
+    }
+
     /// Whether the agent at `api_url` identifies itself as a different member than `name` of this cluster.
     pub async fn is_stranger(&self, cluster: &Cluster, name: &MemberName, api_url: &str) -> bool {
         let status = self.client().poll_with(api_url, None, LIVENESS_LIMIT).await;
@@ -271,6 +278,8 @@ impl Peers {
 /// The header of `GET /patroni` with the highest epoch (leadership term) that a member knows of.
 pub const EPOCH: &str = "garden-epoch";
 
+/// The header of `GET /patroni` with which a member reports that it remembers a later state than etcd shows.
+pub const ETCD_OUTDATED: &str = "garden-etcd-outdated";
 /// The header with which `GET /patroni` asks for [`Position::Fresh`].
 pub const FRESH_POSITION: &str = "garden-fresh-position";
 
@@ -383,6 +392,7 @@ pub(crate) fn parse_status(response: &HttpResponse) -> PeerStatus {
             .map(Duration::from_millis)
             .unwrap_or_default(),
         epoch: number(EPOCH).map(Epoch).unwrap_or_default(),
+        etcd_outdated: number(ETCD_OUTDATED).is_some(),
         lease_left: number(LEASE_LEFT).map(Duration::from_millis),
         ..peer_status(&doc)
     }
@@ -408,6 +418,7 @@ pub fn peer_status(doc: &Map<String, Value>) -> PeerStatus {
             tags,
             watchdog_failed,
             agent_only: true,
+            starting: doc.get("state").and_then(Value::as_str) == Some("starting"),
             ..PeerStatus::default()
         };
     };
@@ -427,13 +438,17 @@ pub fn peer_status(doc: &Map<String, Value>) -> PeerStatus {
             standby
         }),
         lower_bound: xlog.get("lower_bound") == Some(&Value::Bool(true)),
+        locked_out: doc.get("locked_out") == Some(&Value::Bool(true)),
         timeline: timeline.filter(|n| *n != 0).map(Timeline),
         tags,
         watchdog_failed,
         streaming: doc.get("replication_state").and_then(Value::as_str) == Some("streaming"),
         agent_only: false,
+        starting: false,
         age: Duration::ZERO,
         epoch: Epoch::default(),
+        etcd_outdated: false,
+        backlog: standby - position("replayed_location"),
         lease_left: None,
     }
 }

@@ -85,7 +85,7 @@ impl Contact {
             return Err(StartError::NameTaken(self.me.clone()));
         }
         tracing::info!(
-            "waiting on etcd; until etcd responds, this member serves its REST API but takes no action"
+            "waiting on etcd; until etcd responds, this member serves its REST API but is not promoted"
         );
         Ok(None)
     }

@@ -30,6 +30,10 @@ impl Member {
         self.postgres.probe_every(decision.probe_every);
         self.postgres
             .leaders_timeline(decision.standing.leaders_timeline);
+        self.postgres.archive_off(decision.standing.archive_off);
+        if let Some(state) = decision.standing.remember {
+            self.remember(state);
+        }
         let position = match decision.reason {
             Reason::AskPeers | Reason::HandoverWait { .. } | Reason::HandoverKill => {
                 Position::Fresh
@@ -69,6 +73,14 @@ impl Member {
                 self.begin(Task::Checkpoint);
                 self.postgres.checkpoint();
             }
+            Action::CheckpointBeforeStop => {
+                self.begin(Task::Checkpoint);
+                self.postgres.checkpoint_before_stop();
+            }
+            Action::Prewarm(servers) => {
+                self.begin(Task::Prewarm);
+                self.postgres.prewarm(servers);
+            }
             Action::Poolers(order) => self.order_poolers(order),
             Action::Slots(plan) => {
                 self.begin(Task::Slots);
@@ -97,7 +109,16 @@ impl Member {
             Action::Callback { event, role } => self.postgres.callback(event, role),
             Action::Answer { wish, outcome } => self.answer(wish, outcome),
             Action::Log { level, text } => self.log(level, &text),
-            Action::Exit { code, why } => self.exit = Some((code, why)),
+            Action::Exit { code, why } => self.exit = Some((self.exit_status(code), why)),
+        }
+    }
+
+    /// A status of its own is optional, because scripts for earlier versions expect 1.
+    fn exit_status(&self, code: u8) -> u8 {
+        let failed = code != 0 && self.memory.bootstrap.failed.is_some();
+        match failed && self.config.borrow().garden.bootstrap_exit_status {
+            true => proto::core::decision::BOOTSTRAP_FAILED,
+            false => code,
         }
     }
 
@@ -293,7 +314,7 @@ impl Member {
         });
     }
 
-    fn answer(&mut self, wish: OperatorRequest, outcome: RequestOutcome) {
+    pub(super) fn answer(&mut self, wish: OperatorRequest, outcome: RequestOutcome) {
         let (code, text) = match outcome {
             // `Started` occurs only for a scheduled restart, for which no client is waiting.
             RequestOutcome::Done | RequestOutcome::Started => {

@@ -17,8 +17,10 @@ mod dispatch;
 mod observe;
 mod old_store;
 mod publish;
+mod remembered;
 mod requests;
 mod settings;
+mod shutdown;
 mod standby_slots;
 mod start;
 mod state_log;
@@ -185,6 +187,7 @@ struct Member {
     holder: Holder,
     deadlines: Arc<tenure::Deadlines>,
     grant: Grant,
+    writer: remembered::Writer,
     /// REST clients that wait for the end of a restart or of a reinitialization, by the number of their request.
     replies: BTreeMap<u64, ReplyTo>,
     /// Why the last reload failed and left the old configuration in force.
@@ -194,6 +197,7 @@ struct Member {
     /// Remarks about the configuration that were logged already.
     noted: BTreeSet<String>,
     state_log: state_log::StateLog,
+    silence: proto::overview::silence::Silence,
     /// For queries to PostgreSQL that bypass the task that manages PostgreSQL, such as diagnostics
     /// for the log.
     context: PgContext,
@@ -240,18 +244,13 @@ impl Member {
             Event::Postgres(event) => {
                 if let PgEvent::JobEnded(finished) = &event {
                     self.store_dynamic_after(finished);
+                    self.observation.note_files_after(&finished.job);
                 }
                 self.postgres_event(event);
             }
             Event::Rest(request) => self.rest_request(request),
             Event::Done(done) => self.task_done(done),
-            Event::Terminate => {
-                if !self.observation.wishes.shutdown {
-                    tracing::info!("shutting down: received a signal to terminate");
-                    crate::systemd::stopping();
-                }
-                self.observation.wishes.shutdown = true;
-            }
+            Event::Terminate => self.terminate(),
             Event::Reload => self.reload(),
             Event::Tick => {}
         }
@@ -259,6 +258,7 @@ impl Member {
 
     fn decide(&mut self, began: MonoTime) -> Decision {
         self.look(began);
+        self.note_remembered();
         self.standby_slots_may_have_changed();
         self.observation.dcs.old_store = self.old_store.borrow().clone();
         let (decision, memory) =
@@ -278,15 +278,29 @@ impl Member {
         self.memory = memory;
         self.etcd.keeper().progress();
         self.publish(&decision, began);
+        self.report_shutdown();
         decision
     }
 
     /// Writes a decision to the journal and the log when its rule (the named reason for the
     /// decision) changes. An unchanged decision is logged again periodically.
     fn record(&mut self, decision: &Decision) {
+        for (level, text) in self.silence.note(
+            &self.observation,
+            &self.memory,
+            &self.settings,
+            &decision.reason,
+        ) {
+            self.log(level, &text);
+        }
         if decision.reason.rule() != self.memory.last_rule {
-            self.journal
-                .record(&self.observation, &self.memory, &self.settings, decision);
+            self.journal.record(
+                &self.observation,
+                &self.memory,
+                &self.settings,
+                decision,
+                &self.silence,
+            );
         }
         let (settings, sentence) = (&self.settings, self.sentence(&decision.reason));
         self.state_log.note(
@@ -362,6 +376,7 @@ fn label(task: Task) -> &'static str {
         Task::Poolers => "poolers",
         Task::Slots => "replication slots",
         Task::Checkpoint => "checkpoint",
+        Task::Prewarm => "prewarming",
         Task::Peers => "status request to the other members",
         Task::ClearMark => "end of the bootstrap",
         Task::Lineage => "comparison with the leader's timelines",

@@ -22,6 +22,7 @@ impl Member {
             not_reloaded: self.not_reloaded.subscribe(),
             journal: self.journal.reader(),
             postgres: self.context.clone(),
+            loader: Some(self.loader.clone()),
         }
     }
 
@@ -51,7 +52,10 @@ impl Member {
         let micros = clock::now().since(began).as_micros();
         let reason = self.state_log.with_trouble(self.sentence(&decision.reason));
         let failovers = self.published.borrow().failovers;
+        let replay = self.published.borrow().replay.after(&o.postgres);
+        let unconfirmed = self.published.borrow().unconfirmed.after(&o.postgres);
         let snapshot = Published {
+            unconfirmed,
             at: o.now,
             settings: Arc::clone(&self.settings),
             view: last_view.clone().filter(|_| current.is_some()),
@@ -69,7 +73,10 @@ impl Member {
             watchdog_failed: o.watchdog_failed,
             guardian_unfit: !o.guardian.fit,
             epoch: standing.epoch,
+            etcd_outdated: standing.etcd_outdated,
             wishes: o.wishes.clone(),
+            preparation: self.memory.preparation.clone(),
+            replay,
             job: o.job.as_ref().map(|job| job.job.label()),
             refused: self.memory.leader_request.refused.clone(),
             system_id: o
@@ -86,7 +93,8 @@ impl Member {
             trouble: self.memory.trouble,
             longest_stall: self.memory.stalls.longest,
             failovers: failovers.after(&decision.reason, standing.role),
-            archiving_failed: self.context.archiving.trouble().is_some(),
+            archiving_failed: self.context.archiving.trouble().is_some()
+                || self.context.archiving.gap().is_some(),
             cycle_micros: u64::try_from(micros).unwrap_or(u64::MAX),
         };
         self.published.send_replace(Arc::new(snapshot));

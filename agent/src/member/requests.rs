@@ -4,10 +4,11 @@
 
 use super::{Member, moment};
 use crate::rest::{ReplyTo, RestRequest};
+use proto::core::decision::{OperatorRequest, RequestOutcome};
 use proto::core::seen::{
     FailsafeCaller, Job, Process, RequestedReinit, RequestedRestart, ScheduledRestart, Sql,
 };
-use proto::dcs::ClusterView;
+use proto::dcs::{ClusterView, PlannedChange};
 use proto::rest::RestartBody;
 
 impl Member {
@@ -17,14 +18,7 @@ impl Member {
             RestRequest::Wake => {}
             RestRequest::Sample => self.postgres.probe_now(),
             RestRequest::Restart { body, reply } => self.restart(body, reply),
-            RestRequest::CancelScheduledRestart { reply } => {
-                let wishes = &mut self.observation.wishes;
-                let answer = match wishes.scheduled_restart.take() {
-                    Some(_) => (200, String::from("scheduled restart deleted")),
-                    None => (404, String::from("no restarts are scheduled")),
-                };
-                respond(reply, answer);
-            }
+            RestRequest::CancelScheduledRestart { reply } => respond(reply, self.cancel_restart()),
             RestRequest::Reinitialize {
                 force,
                 from_leader,
@@ -61,6 +55,24 @@ impl Member {
             None => tracing::warn!(
                 "a scheduled restart was dropped: its time passed while no agent was running"
             ),
+        }
+    }
+
+    /// Cancels the restart that is being prepared, or else the scheduled one.
+    fn cancel_restart(&mut self) -> (u16, String) {
+        let wishes = &mut self.observation.wishes;
+        let requested = wishes.restart.as_ref().map(|wish| wish.id);
+        if let Some(id) = requested.filter(|_| self.memory.prepares(PlannedChange::Restart)) {
+            let text = String::from("restart cancelled");
+            self.answer(
+                OperatorRequest::Restart(id),
+                RequestOutcome::Refused(text.clone()),
+            );
+            return (200, text);
+        }
+        match wishes.scheduled_restart.take() {
+            Some(_) => (200, String::from("scheduled restart deleted")),
+            None => (404, String::from("no restarts are scheduled")),
         }
     }
 

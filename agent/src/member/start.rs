@@ -14,7 +14,7 @@ use crate::lease::peers::Peers;
 use crate::lease::{Etcd, EtcdEvent};
 use crate::log::TelemetryGuard;
 use crate::postgres::{PgContext, PgEvent, Postgres, pgdata};
-use crate::rest::{RestError, RestRequest};
+use crate::rest::{RestError, RestHandle, RestRequest, RestState};
 use garden_client::disk;
 use garden_client::etcd::EtcdError;
 use garden_client::etcd::old_store::OldStoreError;
@@ -115,6 +115,7 @@ pub async fn run(
     });
     member.observation.no_stored_config =
         pgdata::read_dynamic(&config.postgresql.data_dir).is_none();
+    member.observation.remembered = pgdata::read_cluster(&config.postgresql.data_dir).map(Box::new);
     member.inherit(hello);
     let early = std::mem::take(&mut contact.lease_events);
     let (etcd_events, refused) = contact.events(snapshot.is_some());
@@ -122,7 +123,7 @@ pub async fn run(
         member.etcd_event(event);
     }
     let state = member.rest_state(channels.requests);
-    member.rest = Some(crate::rest::serve(state).await?);
+    member.rest = Some(serve(state).await?);
     crate::systemd::ready();
     let inputs = Inputs {
         etcd: etcd_events,
@@ -143,6 +144,16 @@ pub async fn run(
         code = member.run(inputs) => Ok(code),
         why = refused => Err(why),
     }
+}
+
+/// Starts the REST API, and the care of the WAL archive, which needs the same view of the member.
+async fn serve(state: RestState) -> Result<RestHandle, RestError> {
+    tokio::spawn(crate::archive::keep_whole(
+        state.postgres.clone(),
+        state.peers.clone(),
+        state.published.clone(),
+    ));
+    crate::rest::serve(state).await
 }
 
 /// The settings before etcd answers. They come from the local files and from the copy of the dynamic configuration in
@@ -254,8 +265,7 @@ fn assemble(parts: Parts) -> (Member, Channels) {
     let (cluster, cluster_reader) = watch::channel(Arc::new(settings.cluster.clone()));
     let (config, config_reader) = watch::channel(Arc::new(config));
     let context = PgContext::new(config_reader, cluster_reader);
-    let asking = context.clone();
-    let (postgres, postgres_events) = Postgres::spawn(context, guardian.clone());
+    let (postgres, postgres_events) = Postgres::spawn(context.clone(), guardian.clone());
     postgres.has_settings(settings.conf_generation);
     let settings = Arc::new(settings);
     let (published, _) = watch::channel(Arc::new(Published::starting(
@@ -292,12 +302,14 @@ fn assemble(parts: Parts) -> (Member, Channels) {
         holder: Default::default(),
         deadlines,
         grant: Default::default(),
+        writer: Default::default(),
         replies: BTreeMap::new(),
         not_reloaded: watch::Sender::new(None),
         refused_dynamic: None,
         noted: notes.into_iter().collect::<BTreeSet<_>>(),
         state_log: StateLog::default(),
-        context: asking,
+        silence: Default::default(),
+        context,
         waiting: None,
         problems: crate::log::Pauses::default(),
         exit: None,

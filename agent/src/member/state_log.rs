@@ -71,7 +71,11 @@ impl StateLog {
         }
         let view = observation.dcs.view.as_ref();
         if let Some(view) = view.filter(|_| observation.dcs.confirmed) {
-            let owner = view.leader_name().map_or("None", MemberName::as_str);
+            // In an election, `/leader` may still name a member whose lease has expired.
+            let owner = view
+                .leader_name()
+                .filter(|_| !reason.rule().starts_with("race-"))
+                .map_or("None", MemberName::as_str);
             let line = format!("Lock owner: {owner}; I am {me}");
             // Always emit this line before "no action": the log writer may drop it there
             // (`log.deduplicate_heartbeat_logs`).

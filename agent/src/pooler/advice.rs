@@ -48,6 +48,9 @@ async fn of_console(ctx: &PgContext, pooler: &Pooler) -> Vec<String> {
             found.push(format!("{name} is {wait} s, so held clients may be disconnected; set it to {QUERY_WAIT_MIN} or more"));
         }
     }
+    if state.setting("server_tls_sslmode") == "disable" && demands_tls(ctx).await == Some(true) {
+        found.push(String::from("server_tls_sslmode is disable, but pg_hba.conf admits other hosts only with TLS; set it to verify-full"));
+    }
     let config = ctx.config();
     let user = crate::postgres::connect::user_of(&config.pooler_authentication);
     let mut admins = state.setting("admin_users").split(',');
@@ -63,7 +66,16 @@ async fn of_route(ctx: &PgContext, pooler: &Pooler) -> Option<String> {
         Ok(true) => None,
         Ok(false) => Some(format!("the probe address {address} leads to a standby")),
         Err(err) => Some(format!(
-            "the probe address {address} cannot be used, so clients are held longer than needed: {err}"
+            "the probe address {address} cannot be used, so clients are held longer than needed: {err}. With TLS, the \
+             members' certificates must name it (`make-certs --renew --also`)"
         )),
     }
+}
+
+/// Whether PostgreSQL has rules for TLS, and admits no other host without it.
+async fn demands_tls(ctx: &PgContext) -> Option<bool> {
+    const QUERY: &str = "SELECT pg_catalog.bool_and(type = 'hostssl') FROM pg_catalog.pg_hba_file_rules \
+        WHERE type <> 'local' AND auth_method <> 'reject' AND address NOT IN ('127.0.0.1', '::1', 'localhost')";
+    let client = crate::postgres::connect::superuser(ctx).await.ok()?;
+    client.query_one(QUERY, &[]).await.ok()?.try_get(0).ok()
 }

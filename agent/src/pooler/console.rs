@@ -13,6 +13,9 @@ use tokio_postgres::{Client, SimpleQueryMessage};
 /// How long a login or a command may take.
 const LIMIT: Duration = Duration::from_secs(2);
 
+/// The interval at which a pause is observed.
+pub(super) const POLL: Duration = Duration::from_millis(3);
+
 /// How often an idle wildcard database is made to appear in `SHOW DATABASES`, if it vanishes before it is read.
 const LISTING_TRIES: u32 = 5;
 
@@ -81,13 +84,17 @@ impl Console {
         Ok(rows.collect())
     }
 
-    /// The sum of a column of `SHOW POOLS` over the pools of these databases.
-    pub async fn count(&self, databases: &[String], column: &str) -> Result<u64, ConsoleError> {
+    /// The sum of some columns of `SHOW POOLS` over the pools of these databases.
+    pub async fn count(&self, databases: &[String], columns: &[&str]) -> Result<u64, ConsoleError> {
         let pools = self.query("SHOW POOLS").await?;
         let pools = pools
             .iter()
             .filter(|pool| databases.iter().any(|name| name == pool.get("database")));
-        let counts = pools.filter_map(|pool| pool.get(column).parse().ok());
+        let counts = pools.flat_map(|pool| {
+            columns
+                .iter()
+                .filter_map(|column| pool.get(column).parse().ok())
+        });
         Ok(counts.fold(0, u64::saturating_add))
     }
 
@@ -113,13 +120,23 @@ impl Console {
         Ok(None)
     }
 
-    /// Runs `PAUSE`, and returns whether all transactions have ended within `limit`. If not, this session cannot be
-    /// used any more.
-    pub async fn pause(&self, database: &str, limit: Duration) -> Result<bool, ConsoleError> {
+    /// Runs `PAUSE`, and returns as soon as it is in force. PgBouncer responds only when all paused databases are
+    /// drained, even those of other clusters, so a second session watches. Returns whether this session is still usable.
+    pub async fn pause(&self, database: &str, watcher: &Self) -> Result<bool, ConsoleError> {
         let command = format!("PAUSE {}", quoted(database));
-        match timeout(limit, self.0.simple_query(&command)).await {
-            Ok(response) => response.map(|_| true).map_err(failed),
-            Err(_) => Ok(false),
+        let is_paused = |row: &Row| row.get("name") == database && row.get("paused") == "1";
+        let in_force = async {
+            loop {
+                tokio::time::sleep(POLL).await;
+                if watcher.query("SHOW DATABASES").await?.iter().any(is_paused) {
+                    return Ok(false);
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            response = self.query(&command) => response.map(|_| true),
+            seen = in_force => seen,
         }
     }
 

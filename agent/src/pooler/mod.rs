@@ -25,9 +25,8 @@ use tokio::time::{Instant, sleep};
 /// How long a `PAUSE` is postponed while a server login is in progress.
 const LOGIN_LIMIT: Duration = Duration::from_millis(500);
 
-/// The minimum timeout of a `PAUSE`. It applies when the time for open transactions to finish
-/// ([`DRAIN_LIMIT`]) is used up.
-const LATE_PAUSE_LIMIT: Duration = Duration::from_millis(50);
+/// The columns of `SHOW POOLS` that count connections to the primary. A pause closes all of them.
+const SERVER_COLUMNS: [&str; 4] = ["sv_active", "sv_idle", "sv_used", "sv_tested"];
 
 /// How many connections search for the paused process if `so_reuseport` is on. An older version pauses such a pooler,
 /// and a `single_process` has a successor beside it during its restart. One of four processes is missed once in 10000.
@@ -106,37 +105,48 @@ async fn pause(
     pooler: &Pooler,
     not_after: MonoTime,
 ) -> Result<PoolerReport, ConsoleError> {
-    let mut console = Console::open(ctx, pooler).await?;
+    let (mut console, watcher) =
+        tokio::try_join!(Console::open(ctx, pooler), Console::open(ctx, pooler))?;
     let drained = Instant::now() + DRAIN_LIMIT;
-    let mut blocked = false;
+    // Let server logins finish first. PgBouncer counts a login that a pause interrupts as
+    // failed, and then waits for `server_login_retry`.
+    until_none(
+        &watcher,
+        pooler,
+        &["sv_login"],
+        Instant::now() + LOGIN_LIMIT,
+    )
+    .await?;
     for name in &pooler.databases {
-        // Let server logins finish first. PgBouncer counts a login that a pause interrupts as
-        // failed, and then waits for `server_login_retry`.
-        let until = drained.min(Instant::now() + LOGIN_LIMIT);
-        while console
-            .count(std::slice::from_ref(name), "sv_login")
-            .await?
-            > 0
-            && Instant::now() < until
-        {
-            sleep(Duration::from_millis(5)).await;
-        }
         if clock::now() > not_after {
             let late = "the database was not paused in time".to_owned();
             return Err(ConsoleError::Unreachable(late));
         }
-        let limit = drained.saturating_duration_since(Instant::now());
-        if !console.pause(name, limit.max(LATE_PAUSE_LIMIT)).await? {
-            // The pause is in force, but this connection gets no response until the transactions have ended.
-            blocked = true;
+        if !console.pause(name, &watcher).await? {
             console = Console::open(ctx, pooler).await?;
         }
     }
     let mut report = PoolerReport::default();
-    if blocked {
-        report.obstacles = transactions::open(ctx, &console, pooler, Duration::ZERO).await?;
+    if !until_none(&watcher, pooler, &SERVER_COLUMNS, drained).await? {
+        report.obstacles = transactions::open(ctx, &watcher, pooler, Duration::ZERO).await?;
     }
     Ok(report)
+}
+
+/// Waits until these columns of `SHOW POOLS` are zero for our databases. Returns whether that has happened in time.
+async fn until_none(
+    console: &Console,
+    pooler: &Pooler,
+    columns: &[&str],
+    until: Instant,
+) -> Result<bool, ConsoleError> {
+    while console.count(&pooler.databases, columns).await? > 0 {
+        if Instant::now() >= until {
+            return Ok(false);
+        }
+        sleep(console::POLL).await;
+    }
+    Ok(true)
 }
 
 async fn resume(
@@ -149,7 +159,7 @@ async fn resume(
     let mut report = PoolerReport::default();
     let mut left = pooler.databases.clone();
     for tried in 1..=SHARED_PORT_TRIES {
-        let waiting = console.count(&left, "cl_waiting").await?;
+        let waiting = console.count(&left, &["cl_waiting"]).await?;
         report.clients = report.clients.saturating_add(waiting);
         // Only `RESUME` itself shows whether a database is paused: `SHOW DATABASES` omits an idle wildcard database.
         for name in std::mem::take(&mut left) {

@@ -5,6 +5,7 @@ use super::context::backoff::Backoff;
 use super::context::chain;
 use super::handle::Order;
 use super::jobs;
+use super::jobs::blockers::Escalation;
 use super::jobs::stop::{self, Stop};
 use super::jobs::{bootstrap, clone, cut_off, follow, promote, rewind, start, wipe};
 use super::observe::sampler::Pace;
@@ -13,7 +14,7 @@ use super::shared::{JobCx, JobError, Shared};
 use super::{slots, tasks};
 use crate::clock;
 use proto::core::judge::slots::SlotPlan;
-use proto::core::seen::{Failure, Finished, Job, JobEnd, Task, TaskResult};
+use proto::core::seen::{Failure, Finished, Job, JobEnd, StopReason, Task, TaskResult};
 use proto::ids::JobId;
 use std::sync::Arc;
 use std::time::Instant;
@@ -189,6 +190,12 @@ impl Driver {
                 self.task(Task::Configure, |shared| tasks::configure(shared, wanted));
             }
             Order::Checkpoint => self.task(Task::Checkpoint, tasks::checkpoint),
+            Order::CheckpointBeforeStop => {
+                self.task(Task::Checkpoint, tasks::checkpoint_before_stop)
+            }
+            Order::Prewarm(servers) => {
+                self.task(Task::Prewarm, |shared| tasks::prewarm(shared, servers))
+            }
             Order::Slots(plan) => {
                 self.advance_copies(&plan);
                 self.task(Task::Slots, |shared| tasks::slots(shared, plan));
@@ -330,6 +337,11 @@ async fn carry_out_job(cx: &JobCx, job: &Job) -> Result<JobEnd, JobError> {
                 mode: *mode,
                 checkpoint_first: *checkpoint_first,
                 timeout: *timeout,
+                escalation: match why {
+                    // The other site needs the shutdown checkpoint and all WAL before it.
+                    StopReason::DemoteCluster => Escalation::Never,
+                    _ => Escalation::UntilWalEnds,
+                },
                 tells_end: true,
             };
             stop::run(cx, &stop, *why).await

@@ -37,6 +37,8 @@ pub(super) enum Order {
     Cancel(JobId),
     Configure(WantedConf),
     Checkpoint,
+    CheckpointBeforeStop,
+    Prewarm(Vec<Upstream>),
     Slots(SlotPlan),
     Lineage(MemberName, Upstream),
     Promise(Epoch),
@@ -85,6 +87,7 @@ impl Postgres {
             reload_untold: Default::default(),
             filling: Default::default(),
             led: watch::Sender::default(),
+            archive_off: false.into(),
             course: watch::Sender::default(),
             senders: watch::Sender::default(),
             events,
@@ -130,7 +133,17 @@ impl Postgres {
         self.order(Order::Configure(wanted));
     }
 
-    /// Runs `CHECKPOINT`. Reports `Task::Checkpoint`.
+    /// Runs `CHECKPOINT` at once. Reports `Task::Checkpoint`.
+    pub fn checkpoint_before_stop(&self) {
+        self.order(Order::CheckpointBeforeStop);
+    }
+
+    /// Loads our cached blocks on these servers. Reports `Task::Prewarm`.
+    pub fn prewarm(&self, servers: Vec<Upstream>) {
+        self.order(Order::Prewarm(servers));
+    }
+
+    /// Runs `CHECKPOINT` after the first commits of a new primary. Reports `Task::Checkpoint`.
     pub fn checkpoint(&self) {
         self.order(Order::Checkpoint);
     }
@@ -229,6 +242,13 @@ impl Postgres {
     /// higher timeline.
     pub fn leaders_timeline(&self, timeline: Option<Timeline>) {
         self.shared.led.send_replace(timeline);
+    }
+
+    /// Sets whether the next configuration of a standby lacks `restore_command`.
+    pub fn archive_off(&self, off: bool) {
+        self.shared
+            .archive_off
+            .store(off, std::sync::atomic::Ordering::Relaxed);
     }
 
     /// Sets the time between two samples while no job runs.

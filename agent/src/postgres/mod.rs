@@ -18,7 +18,7 @@
 //! 3. [`connect`]: connections and connection strings.
 //! 4. [`conf`]: the configuration files.
 //! 5. `shared`: the state that jobs and tasks share, events, and running external programs.
-//! 6. [`slots`] and [`observe`]: replication slots; samples and health checks.
+//! 6. [`slots`], [`observe`] and `upkeep`: replication slots; samples and health checks; caches and statistics.
 //! 7. [`jobs`]: bootstrap, clone, start, stop, promotion and rewind.
 //! 8. `tasks`, `driver` and `handle`: the dispatch of the HA loop's requests.
 
@@ -29,6 +29,7 @@ pub mod jobs;
 pub mod observe;
 pub mod pgdata;
 pub mod slots;
+pub(crate) mod upkeep;
 
 mod driver;
 mod handle;

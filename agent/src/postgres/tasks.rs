@@ -1,6 +1,6 @@
 //! Short tasks that the HA loop requests. They can run concurrently with a job.
 
-use super::connect::{self, lineage};
+use super::connect::{self, lineage, same_number};
 use super::context::chain;
 use super::jobs::{bootstrap, cut_off, reload, stop};
 use super::observe::receiver;
@@ -96,6 +96,25 @@ pub(super) async fn checkpoint(shared: Arc<Shared>) -> TaskResult {
     done(stop::checkpoint(&shared, None).await)
 }
 
+/// One `CHECKPOINT` of the preparation of a stop.
+pub(super) async fn checkpoint_before_stop(shared: Arc<Shared>) -> TaskResult {
+    done(stop::checkpoint(&shared, None).await)
+}
+
+/// Loads our cached blocks on these servers, concurrently.
+pub(super) async fn prewarm(shared: Arc<Shared>, servers: Vec<Upstream>) -> TaskResult {
+    let loads = servers
+        .into_iter()
+        .map(|server| super::upkeep::prewarm(shared.ctx.clone(), server));
+    done(
+        tokio::task::JoinSet::from_iter(loads)
+            .join_all()
+            .await
+            .into_iter()
+            .collect(),
+    )
+}
+
 /// Creates, advances and drops slots.
 pub(super) async fn slots(shared: Arc<Shared>, plan: SlotPlan) -> TaskResult {
     let problems = slots::carry_out(&shared.ctx, &plan).await;
@@ -110,7 +129,12 @@ pub(super) async fn lineage(shared: Arc<Shared>, leader: MemberName, from: Upstr
     match lineage::ask(&shared.ctx, leader, &from).await {
         Ok(lineage) => {
             shared.last_leader.send_replace(from.clone());
+            let theirs = lineage.history.clone();
             shared.tell_lineage(lineage).await;
+            same_number::review(&shared.ctx, &from, &theirs).await;
+            if same_number::needs_rewrite(&shared.ctx, &shared.upstream()) {
+                shared.unread();
+            }
             TaskResult::Done
         }
         Err(err) if err.is_refusal() => TaskResult::Refused(chain(&err)),

@@ -1,6 +1,7 @@
 //! The directories that the agent must write, and the programs that it must run.
 
 use crate::postgres::context::PgContext;
+use garden_config::value::shell_words;
 use garden_config::{PostgresConfig, ReplicaMethod};
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
@@ -13,6 +14,7 @@ pub(super) fn problems(ctx: &PgContext) -> Vec<Problem> {
     let pg = &config.postgresql;
     let mut found = directories(pg);
     found.extend(journal(pg));
+    found.extend(scripts(pg));
     for (name, purpose) in programs(pg) {
         let path = ctx.bin(name);
         if let Err(why) = access(&path, AccessFlags::X_OK) {
@@ -101,4 +103,65 @@ fn programs(pg: &PostgresConfig) -> Vec<(&'static str, &'static str)> {
         programs.push(("pg_basebackup", "to reinitialize this member"));
     }
     programs
+}
+
+/// Finds the operator's scripts that cannot be run. Most of them are first needed in a failover.
+fn scripts(pg: &PostgresConfig) -> Vec<Problem> {
+    let mut commands: Vec<(String, Option<&str>)> = vec![
+        ("pre_promote".into(), pg.pre_promote.as_deref()),
+        ("before_stop".into(), pg.before_stop.as_deref()),
+    ];
+    commands.extend(
+        pg.callbacks
+            .iter()
+            .map(|(name, command)| (format!("the callback {name}"), Some(command.as_str()))),
+    );
+    for name in ["archive_command", "restore_command"] {
+        let command = pg.parameters.get(name).or(pg.recovery_conf.get(name));
+        commands.push((name.into(), command.and_then(|value| value.as_str())));
+    }
+    let first = |(key, command): (String, Option<&str>)| {
+        Some((key, shell_words(command?)?.into_iter().next()?))
+    };
+    let mut programs: Vec<(String, String)> = commands.into_iter().filter_map(first).collect();
+    for method in &pg.create_replica_methods {
+        if let ReplicaMethod::Custom(method) = method {
+            programs.extend(method.command.first().map(|program| {
+                (
+                    format!("the replica method {}", method.name),
+                    program.clone(),
+                )
+            }));
+        }
+    }
+    let problem = |(key, program)| {
+        Problem::new(
+            Topic::Setting,
+            format!(
+                "{key} needs the program {program}, which is missing or not executable. Install it, or correct the setting"
+            ),
+        )
+    };
+    programs
+        .into_iter()
+        .filter(|(_, program)| is_missing(program))
+        .map(problem)
+        .collect()
+}
+
+/// Words that only a shell understands, and relative paths, are not judged.
+fn is_missing(program: &str) -> bool {
+    const SHELL: [&str; 14] = [
+        ".", "case", "cd", "command", "eval", "exec", "exit", "export", "for", "if", "set",
+        "umask", "until", "while",
+    ];
+    let is_plain = program
+        .chars()
+        .all(|c| c.is_alphanumeric() || "/_-.".contains(c))
+        && !SHELL.contains(&program);
+    let path = std::env::var_os("PATH").unwrap_or_else(|| "/usr/bin:/bin".into());
+    is_plain
+        && (program.starts_with('/') || !program.contains('/'))
+        && std::env::split_paths(&path)
+            .all(|dir| access(&dir.join(program), AccessFlags::X_OK).is_err())
 }

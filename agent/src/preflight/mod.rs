@@ -1,16 +1,19 @@
 //! What the first failover will need on this member, checked beforehand for `gardenctl doctor`.
 //!
 //! The agent runs the checks, because only the agent sees the files with its own user and through the restrictions of
-//! its systemd unit. Nothing is written.
+//! its systemd unit. Nothing is changed.
 
+mod archive;
 mod files;
+mod hazards;
+pub(crate) mod profile;
 mod rewind;
 
 use crate::postgres::PgContext;
 use crate::postgres::jobs::would_start::libraries;
 use garden_client::disk;
-use garden_config::AgentConfig;
 use garden_config::secret::Secret;
+use garden_config::{AgentConfig, Loader};
 use proto::rest::preflight::Problem;
 use proto::rest::preflight::Topic;
 use std::time::Duration;
@@ -18,16 +21,36 @@ use std::time::Duration;
 /// Timeout of each check that queries the server, including the login.
 const LIMIT: Duration = Duration::from_secs(5);
 
-/// Runs all checks. What cannot be checked, because the server or the disk does not respond, is
-/// left out: other checks of `doctor` report that.
+/// Runs all checks.
 pub async fn problems(ctx: &PgContext) -> Vec<Problem> {
     let on_disk = ctx.clone();
-    let (files, rewind, libraries) = tokio::join!(
+    let (archive, hazards, files, rewind, libraries) = tokio::join!(
+        tokio::time::timeout(LIMIT, archive::problem(ctx)),
+        async {
+            tokio::time::timeout(LIMIT, hazards::problems(ctx))
+                .await
+                .ok()?
+        },
         disk::on_disk(move || files::problems(&on_disk)),
         rewind::problems(ctx),
         tokio::time::timeout(LIMIT, missing_libraries(ctx))
     );
-    let mut found = files.unwrap_or_default();
+    let unchecked = |why: &str| vec![Problem::new(Topic::Unchecked, why)];
+    let mut found = files
+        .unwrap_or_else(|| unchecked("files were not checked, because the disk does not respond"));
+    found.extend(hazards.unwrap_or_else(|| {
+        unchecked("settings and rights were not checked, because PostgreSQL does not respond")
+    }));
+    found.extend(
+        ctx.config()
+            .warnings
+            .iter()
+            .map(|text| Problem::new(Topic::Setting, text)),
+    );
+    found.extend(archive.map_or_else(
+        |_| unchecked("restore_command was not checked, because it takes too long"),
+        Vec::from_iter,
+    ));
     found.extend(rewind);
     found.extend(libraries.ok().flatten());
     found.extend(example_passwords(&ctx.config()));
@@ -86,4 +109,19 @@ fn example_passwords(config: &AgentConfig) -> Option<Problem> {
         keys.join(", ")
     );
     (!keys.is_empty()).then(|| Problem::new(Topic::Password, text))
+}
+
+/// Reads the configuration as the next start of the agent would.
+pub async fn configuration(loader: Option<Loader>) -> Option<Problem> {
+    let read = move || {
+        loader?
+            .load()
+            .and_then(|local| local.effective(&Default::default()))
+            .err()
+    };
+    let error = disk::on_disk(read).await??;
+    Some(Problem::new(
+        Topic::Setting,
+        format!("the agent would not start again with its file: {error}"),
+    ))
 }

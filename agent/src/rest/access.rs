@@ -5,7 +5,7 @@ use super::answer::Answer;
 use super::shared::{Caller, Shared};
 use axum::extract::{Extension, Request, State};
 use axum::http::Uri;
-use axum::http::header::{AUTHORIZATION, HeaderMap};
+use axum::http::header::{AUTHORIZATION, HeaderMap, ORIGIN};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
@@ -246,6 +246,12 @@ async fn check(
     config: &RestApiConfig,
     view: Option<&ClusterView>,
 ) -> Result<(), Answer> {
+    if is_from_another_site(headers, config) {
+        return Err(Answer::text(
+            403,
+            "a page of another site may not send this request: name that site in Access-Control-Allow-Origin of restapi.http_extra_headers",
+        ));
+    }
     if !allowlist.admits(caller.address, access, view).await {
         return Err(Answer::text(403, "Access is denied"));
     }
@@ -260,6 +266,24 @@ async fn check(
         Some((user, password)) => authenticate(headers, user, password),
         None => Ok(()),
     }
+}
+
+/// Whether a browser sends this request for a foreign page, with the operator's address and credentials. The agent's
+/// own page sends no protected request. Comparing `Origin` with `Host` would admit a site that rebinds its name in DNS.
+fn is_from_another_site(headers: &HeaderMap, config: &RestApiConfig) -> bool {
+    let Some(origin) = headers.get(ORIGIN) else {
+        return headers
+            .get("sec-fetch-site")
+            .is_some_and(|site| site == "cross-site" || site == "same-site");
+    };
+    let mut extra = config
+        .http_extra_headers
+        .iter()
+        .chain(&config.https_extra_headers);
+    !extra.any(|(name, value)| {
+        name.eq_ignore_ascii_case("access-control-allow-origin")
+            && (origin == value || value == "*")
+    })
 }
 
 fn authenticate(headers: &HeaderMap, user: &str, password: &Secret) -> Result<(), Answer> {

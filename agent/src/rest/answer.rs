@@ -181,7 +181,16 @@ impl IntoResponse for Answer {
             Shape::Bare => (None, String::new(), false),
             Shape::Json(text) => (Some("application/json"), text, true),
             Shape::Plain(text) => (Some("text/plain"), text, true),
-            Shape::Text(text) => (Some("text/html"), text, true),
+            Shape::Text(text) => {
+                // Patroni's plain messages have the type of a page, and may quote the request.
+                if text.contains('<') {
+                    response.headers_mut().insert(
+                        CONTENT_SECURITY_POLICY,
+                        HeaderValue::from_static("default-src 'none'; sandbox"),
+                    );
+                }
+                (Some("text/html"), text, true)
+            }
             Shape::Page(message, why) => {
                 let close = HeaderValue::from_static("close");
                 response.headers_mut().insert(CONNECTION, close);
@@ -226,6 +235,7 @@ pub(super) async fn finish(
     if let Ok(server) = HeaderValue::from_str(&token) {
         headers.insert(SERVER, server);
     }
+
     if extras {
         let has_policy = headers.contains_key(CONTENT_SECURITY_POLICY);
         let secure_ones = config.https_extra_headers.iter();

@@ -63,7 +63,8 @@ async fn request(
             "received a failover request that names a leader: treating it as a switchover"
         );
     }
-    match carry_out(shared, &request, &view, config).await {
+    let waits = body.get("wait") == Some(&Value::Bool(true));
+    match carry_out(shared, &request, &view, config, waits).await {
         Ok(reply) | Err(reply) => reply.into(),
     }
 }
@@ -98,6 +99,7 @@ async fn carry_out(
     request: &HandoverRequest,
     view: &ClusterView,
     config: &ClusterConfig,
+    waits: bool,
 ) -> Result<Reply, Reply> {
     if request.scheduled_at.is_none() {
         let candidates = request.candidates(view, config)?;
@@ -120,7 +122,8 @@ async fn carry_out(
     if let Some(dropped) = &dropped {
         tracing::warn!("{dropped}, because of the new request");
     }
-    let told = outcome_of(shared, request, view, config, written).await;
+    let timeout = timeout(shared, HandoverRequest::patience(config), waits);
+    let told = outcome_of(shared, request, view, timeout, written).await;
     let Some(dropped) = dropped else {
         return told;
     };
@@ -144,13 +147,13 @@ async fn outcome_of(
     shared: &Shared,
     request: &HandoverRequest,
     view: &ClusterView,
-    config: &ClusterConfig,
+    timeout: impl Future<Output = Duration>,
     written: Revision,
 ) -> Result<Reply, Reply> {
     if request.scheduled_at.is_some() {
         return Ok(Reply::new(202, "Switchover scheduled"));
     }
-    let patience = HandoverRequest::patience(config);
+    let began = clock::now();
     let result = async {
         loop {
             let reply = follow(shared, request, view.leader_name(), written).await?;
@@ -159,13 +162,42 @@ async fn outcome_of(
             }
         }
     };
-    match tokio::time::timeout(patience, result).await {
-        Ok(Some(reply)) if reply.code == 200 => Ok(reply),
-        Ok(Some(reply)) => {
-            Err(with_reason(shared, reply, view, request.candidate.as_ref(), written).await)
-        }
-        Ok(None) | Err(_) => Err(request.undecided(patience)),
+    let reply = tokio::select! {
+        reply = result => reply.ok_or_else(|| request.undecided(clock::now().since(began)))?,
+        waited = timeout => return Err(request.undecided(waited)),
+    };
+    match reply.code {
+        200 => Ok(reply),
+        _ => Err(with_reason(shared, reply, view, request.candidate.as_ref(), written).await),
     }
+}
+
+/// Ends after `patience`, as with Patroni, and returns the time that has passed. For a client that `waits`, the time
+/// starts again while the members work on the request. Each of their steps ends when it makes no progress.
+async fn timeout(shared: &Shared, patience: Duration, waits: bool) -> Duration {
+    const STEP: Duration = Duration::from_secs(1);
+    let (mut waited, mut idle) = (Duration::ZERO, Duration::ZERO);
+    while idle < patience {
+        tokio::time::sleep(STEP).await;
+        waited += STEP;
+        idle = match waits && is_in_progress(&shared.published()) {
+            true => Duration::ZERO,
+            false => idle + STEP,
+        };
+    }
+    waited
+}
+
+/// Whether a leader has the request, which it would refuse if it could not begin, or the next one is being promoted.
+fn is_in_progress(published: &Published) -> bool {
+    let Some(view) = published.view.as_deref() else {
+        return false;
+    };
+    let leader = view.leader_name().and_then(|name| view.member(name));
+    leader.is_some_and(|leader| {
+        leader.capabilities.is_some()
+            && (view.failover.is_some() || leader.role.as_deref() == Some("promoted"))
+    })
 }
 
 /// Waits for the promotion, because the client may write as soon as it gets the response. Returns
@@ -230,14 +262,17 @@ async fn follow(
     }
 }
 
-/// `DELETE /switchover`: removes a scheduled switchover, unless it is changed concurrently.
+/// `DELETE /switchover`: removes a switchover that is scheduled or being prepared, unless it is changed concurrently.
 pub(super) async fn cancel(State(shared): State<Arc<Shared>>) -> Answer {
     let limit = shared.etcd_limit();
     let Some(snapshot) = shared.state.etcd.read(limit).await else {
         return Answer::nothing();
     };
     let failover = ClusterView::read(&snapshot).failover;
-    let Some(scheduled) = failover.filter(|request| request.scheduled_at.is_some()) else {
+    let prepares = shared.published().rule == "handover-prepare";
+    let Some(scheduled) = failover
+        .filter(|request| request.scheduled_at.is_some() || (prepares && request.is_switchover()))
+    else {
         return Answer::text(404, "no switchover is scheduled");
     };
     let when = vec![Compare::Unchanged(Key::Failover, scheduled.modified)];
@@ -245,7 +280,10 @@ pub(super) async fn cancel(State(shared): State<Arc<Shared>>) -> Answer {
     match shared.state.etcd.commit(&txn, limit).await {
         TxnOutcome::Committed(_) => {
             shared.wake();
-            Answer::text(200, "scheduled switchover deleted")
+            match scheduled.scheduled_at {
+                Some(_) => Answer::text(200, "scheduled switchover deleted"),
+                None => Answer::text(200, "switchover cancelled"),
+            }
         }
         TxnOutcome::Refused | TxnOutcome::LeaseGone | TxnOutcome::Unknown(_) => Answer::page(409),
     }

@@ -12,6 +12,7 @@ use axum::extract::State;
 use proto::dcs::{ClusterView, MemberEntry};
 use proto::ids::MemberName;
 use proto::rest::json::to_text;
+use proto::rest::preflight::{Problem, Topic};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,11 +31,21 @@ pub(super) async fn logins(State(shared): State<Arc<Shared>>) -> Answer {
         return Answer::json(200, tried.document.clone());
     }
     let (postgres, servers) = (&shared.state.postgres, servers(&seen));
-    let (refused, problems, poolers) = tokio::join!(
+    let hands_over = servers.len() > 1 && shared.published().writable;
+    let cache = async {
+        match hands_over {
+            true => crate::postgres::upkeep::advice(postgres).await,
+            false => None,
+        }
+    };
+    let (refused, mut problems, poolers, cache) = tokio::join!(
         try_all(postgres, &servers),
         preflight::problems(postgres),
-        crate::pooler::findings(postgres)
+        crate::pooler::findings(postgres),
+        cache
     );
+    problems.extend(cache.map(|text| Problem::new(Topic::Other, text)));
+    problems.extend(preflight::configuration(shared.state.loader.clone()).await);
     let refused = refused
         .iter()
         .map(|(name, found)| (name.as_str(), told(found)));

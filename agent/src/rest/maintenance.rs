@@ -1,4 +1,5 @@
-//! The requests of `gardenctl roll`: whether a restart would succeed, and taking a standby out of read load balancing.
+//! The requests of `gardenctl roll`: whether a restart would succeed, taking a standby out of read load balancing,
+//! checkpoints and statistics.
 
 use super::RestRequest;
 use super::answer::Answer;
@@ -6,7 +7,7 @@ use super::extract::{Body, Parameters};
 use super::shared::Shared;
 use crate::clock;
 use crate::postgres::conf::ConfState;
-use crate::postgres::{Installed, connect, start_obstacle};
+use crate::postgres::{Installed, connect, start_obstacle, upkeep};
 use axum::extract::State;
 use proto::dcs::PgRole;
 use proto::rest::Published;
@@ -42,6 +43,8 @@ pub(super) struct Maintenance {
     installed: Arc<Mutex<Installed>>,
     /// Held while testing whether PostgreSQL would start with its settings, so that only one test runs at a time.
     trial: Mutex<()>,
+    /// Held during a requested `CHECKPOINT` or `ANALYZE`, so that requests cannot use up the connections.
+    upkeep: Mutex<()>,
 }
 
 impl Maintenance {
@@ -142,4 +145,31 @@ pub(super) async fn drain(State(shared): State<Arc<Shared>>, Body(body): Body) -
     };
     let transactions = timeout(COUNT_LIMIT, count).await.ok().flatten();
     Answer::json(200, to_text(&json!({ "transactions": transactions })))
+}
+
+/// `POST /garden/checkpoint`.
+pub(super) async fn checkpoint(State(shared): State<Arc<Shared>>) -> Answer {
+    in_turn(
+        &shared,
+        "CHECKPOINT",
+        upkeep::checkpoint(&shared.state.postgres),
+    )
+    .await
+}
+
+/// `POST /garden/analyze`.
+pub(super) async fn analyze(State(shared): State<Arc<Shared>>) -> Answer {
+    in_turn(&shared, "ANALYZE", upkeep::analyze(&shared.state.postgres)).await
+}
+
+async fn in_turn(
+    shared: &Shared,
+    what: &str,
+    work: impl Future<Output = Result<(), String>>,
+) -> Answer {
+    let _turn = shared.maintenance.upkeep.lock().await;
+    match work.await {
+        Ok(()) => Answer::text(200, format!("{what} done")),
+        Err(why) => Answer::text(503, format!("{what} failed: {why}")),
+    }
 }

@@ -16,6 +16,7 @@
 
 pub(crate) mod access;
 mod answer;
+mod archive;
 mod certificates;
 mod config;
 mod connections;
@@ -31,6 +32,7 @@ mod lost;
 mod lost_commits;
 mod maintenance;
 mod openapi;
+mod profile;
 mod read;
 mod routes;
 mod shared;
@@ -52,6 +54,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 /// What the server needs from the agent.
 #[derive(Clone)]
 pub struct RestState {
+    /// Reads the member's configuration files, if it has any.
+    pub loader: Option<garden_config::Loader>,
     /// The member's status, from which responses are built.
     pub published: watch::Receiver<Arc<Published>>,
     /// The queue of requests to the HA loop. A request is refused if the queue is full.

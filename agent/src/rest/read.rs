@@ -6,7 +6,9 @@ use super::answer::Answer;
 use super::extract::{Now, Parameters};
 use super::shared::Shared;
 use crate::clock;
-use crate::lease::peers::{EPOCH, FRESH_POSITION, LEASE_LEFT, POSITION_AGE, READING};
+use crate::lease::peers::{
+    EPOCH, ETCD_OUTDATED, FRESH_POSITION, LEASE_LEFT, POSITION_AGE, READING,
+};
 use crate::postgres::PgContext;
 use crate::postgres::conf::guc;
 use axum::extract::State;
@@ -100,6 +102,10 @@ pub(super) async fn status(State(shared): State<Arc<Shared>>, headers: HeaderMap
     let answer = Answer::json(200, to_text(&status_document(&published)))
         .with(POSITION_AGE, age)
         .with(EPOCH, epoch);
+    let answer = match published.etcd_outdated {
+        true => answer.with(ETCD_OUTDATED, 1_u64),
+        false => answer,
+    };
     // Report the remaining lease time, so that other members know that the lease is valid without seeing a renewal in
     // etcd.
     let Some(until) = published.lease_until.filter(|until| now < *until) else {
@@ -212,31 +218,27 @@ pub(super) async fn garden_document(shared: &Shared, published: &Published) -> V
         "state": published.state.as_str(),
         "role": published.role.as_str(),
         "rule": published.rule,
-        "reason": reason,
+        "reason": reason, "rule_seconds": shared.state.journal.age_seconds(),
         "cause": published.cause,
         "advice": advice,
         "lease_remaining_ms": left,
         "held_back": published.hold_back,
         "goal": published.goal,
         "job": published.job,
+        "preparation": published.preparation.as_ref().map(ToString::to_string),
+        "replay_seconds": published.replay.seconds(),
         "refused": published.refused,
         "client_hold": published.last_view.as_ref().and_then(|view| Some(&view.hold.as_ref()?.record)),
         "refusing_members": Some(refusing).filter(|members| !members.is_empty()),
-        "failure": shared.state.postgres.failure.text(),
-        "archiving": shared.state.postgres.archiving.trouble(),
         "not_reloaded": *shared.state.not_reloaded.borrow(),
-        "left_out": left_out(&shared.state.postgres),
         "local_settings": Some(&config.overrides.local).filter(|keys| !keys.is_empty()),
         "overridden": Some(&config.overrides.differing).filter(|keys| !keys.is_empty()),
         "unread_rules": Some(&config.unread_rules).filter(|keys| !keys.is_empty()),
         "newer_postgres": newer_postgres,
         "slots": slots(published), "standby_flush_lsn": proto::rest::live::standby_flush_lsn(published),
         "target_timeline": sample(published).and_then(|sample| sample.target_timeline),
-        "copied_bytes": shared.state.postgres.copied.bytes(),
-        // Sent even if empty, because a missing field means an older agent that does not track discarded WAL.
-        "lost": shared.state.postgres.lost.public(),
-        "progress": shared.state.postgres.progress.progress(),
         "trouble": published.trouble,
+        "commits_wait_seconds": published.unconfirmed.seconds(&published.postgres),
         "commits_without_standby": published.commits_alone().then_some(true),
         "longest_stall_ms": Some(millis(published.longest_stall)).filter(|ms| *ms > 0),
         "cycle_us": published.cycle_micros,
@@ -244,7 +246,21 @@ pub(super) async fn garden_document(shared: &Shared, published: &Published) -> V
         "view_revision": published.view.as_ref().map(|view| view.revision),
         "status": status_document(published),
     });
-    without_nulls(doc)
+    without_nulls([doc, of_driver(&shared.state.postgres)])
+}
+
+/// The fields of `GET /garden` that come from PostgreSQL's driver.
+fn of_driver(postgres: &PgContext) -> Value {
+    json!({
+        "failure": postgres.failure.text(),
+        "archiving": postgres.archiving.trouble(),
+        "archive_gap": postgres.archiving.gap(),
+        "left_out": left_out(postgres),
+        "copied_bytes": postgres.copied.bytes(),
+        // Sent even if empty, because a missing field means an older agent that does not track discarded WAL.
+        "lost": postgres.lost.public(),
+        "progress": postgres.progress.progress(),
+    })
 }
 
 /// `GET /garden/records`: the last known etcd keys, which `gardenctl` shows when etcd does not
@@ -306,12 +322,15 @@ fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn without_nulls(doc: Value) -> Value {
-    match doc {
-        Value::Object(map) => {
-            let kept: Map<_, _> = map.into_iter().filter(|(_, v)| !v.is_null()).collect();
-            Value::Object(kept)
-        }
-        other => other,
-    }
+/// Joins the fields of these objects.
+fn without_nulls(parts: [Value; 2]) -> Value {
+    let fields = |part| match part {
+        Value::Object(map) => map,
+        _ => Map::new(),
+    };
+    parts
+        .into_iter()
+        .flat_map(fields)
+        .filter(|(_, value)| !value.is_null())
+        .collect()
 }

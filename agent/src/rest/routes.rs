@@ -5,7 +5,10 @@ use super::access::{self, Access, Gate};
 use super::answer::{self, Answer};
 use super::extract::{BODY_BYTES_MAX, Parameters};
 use super::shared::Shared;
-use super::{config, handover, heartbeats, jobs, logins, lost, maintenance, openapi, read, ui};
+use super::{
+    archive, config, handover, heartbeats, jobs, logins, lost, maintenance, openapi, profile, read,
+    ui,
+};
 use axum::Router;
 use axum::extract::{DefaultBodyLimit, Extension, State};
 use axum::handler::Handler;
@@ -79,6 +82,11 @@ pub(super) fn router(shared: Arc<Shared>) -> Router {
         .on(operation("GET", "garden/logins", Checked, NoBody, &[200, 401, 403, 503], "Tests whether this member can log in to PostgreSQL on all members, as a failover needs it."), logins::logins)
         .on(operation("GET", "garden/restart", Checked, NoBody, &[200, 400, 401, 403], "Whether PostgreSQL has loaded the configuration up to `revision` of etcd, and whether it would start again."), maintenance::outlook)
         .on(operation("POST", "garden/drain", Checked, Mandatory, &[200, 400, 401, 403, 411], "Treat this standby for `seconds`, at most 60, as if it had the tag noloadbalance."), maintenance::drain)
+        .on(operation("POST", "garden/checkpoint", Checked, NoBody, &[200, 401, 403, 503], "Run CHECKPOINT, and respond when it has ended."), maintenance::checkpoint)
+        .on(operation("POST", "garden/analyze", Checked, NoBody, &[200, 401, 403, 503], "Run ANALYZE in all databases, and respond when it has ended."), maintenance::analyze)
+        .on(operation("GET", "garden/archive", Open, NoBody, &[200], "Which WAL files are known to be archived, and which of the others this member has."), archive::report)
+        .on(operation("DELETE", "garden/archive", Checked, NoBody, &[200, 401, 403, 404], "Accept the reported gap in the WAL archive."), archive::accept_gap)
+        .on(operation("GET", "garden/profile", Members, NoBody, &[200, 401, 403, 503], "The settings, access rules and certificate with which this member would lead."), profile::show)
         .on(operation("GET", "garden/lost", Checked, NoBody, &[200, 401, 403], "The diverged WAL that this member has discarded, with its commits by table."), lost::list)
         .on(operation("POST", "garden/lost", Checked, NoBody, &[200, 401, 403, 409], "Allow this member to discard the commits for which it awaits approval."), lost::approve)
         .on(operation("GET", "garden/heartbeats", Members, NoBody, &[101, 401, 403, 426, 503], "The leader opens the connection for its heartbeats."), heartbeats::open)
@@ -88,11 +96,11 @@ pub(super) fn router(shared: Arc<Shared>) -> Router {
         .on(operation("POST", "reload", Checked, NoBody, &[202, 401, 403, 503], "Read the local configuration again."), jobs::reload)
         .on(operation("POST", "sigterm", Checked, NoBody, &[202, 401, 403], "Kept for compatibility; does nothing."), jobs::sigterm)
         .on(operation("POST", "restart", Checked, Optional, &[200, 202, 400, 401, 403, 409, 422, 500, 503], "Restart PostgreSQL, now or at a scheduled time."), jobs::restart)
-        .on(operation("DELETE", "restart", Checked, NoBody, &[200, 401, 403, 404, 503], "Cancel the scheduled restart."), jobs::cancel_restart)
+        .on(operation("DELETE", "restart", Checked, NoBody, &[200, 401, 403, 404, 503], "Cancel a restart that is scheduled or being prepared."), jobs::cancel_restart)
         .on(operation("POST", "reinitialize", Checked, Optional, &[200, 400, 401, 403, 503], "Delete the data directory and clone it again."), jobs::reinitialize)
         .on(operation("POST", "switchover", Checked, Mandatory, &[200, 202, 400, 401, 403, 411, 412, 422, 503], "Make another member the leader, now or at a scheduled time."), handover::switchover)
         .on(operation("POST", "failover", Checked, Mandatory, &[200, 202, 400, 401, 403, 411, 412, 422, 503], "Make a candidate the leader, also when there is no leader."), handover::failover)
-        .on(operation("DELETE", "switchover", Checked, NoBody, &[200, 401, 403, 404, 409], "Cancel the scheduled switchover."), handover::cancel)
+        .on(operation("DELETE", "switchover", Checked, NoBody, &[200, 401, 403, 404, 409], "Cancel a switchover that is scheduled, or that this leader is preparing."), handover::cancel)
         .on(operation("POST", "failsafe", Members, Mandatory, &[200, 400, 401, 403, 411, 500, 502, 503], "A primary asks whether it may continue without etcd."), jobs::failsafe)
         .on(operation("POST", "citus", Checked, Mandatory, &[200, 400, 401, 403, 411], "Kept for compatibility; does nothing."), jobs::other_clusters)
         .on(operation("POST", "mpp", Open, Mandatory, &[200, 400, 411], "Kept for compatibility; does nothing."), jobs::other_clusters)

@@ -33,6 +33,8 @@ pub(super) struct Shared {
     allowlist: watch::Sender<Arc<Allowlist>>,
     /// The last response to `/garden/logins`. The lock is held while the next response is computed.
     pub(super) logins: tokio::sync::Mutex<Option<Tried>>,
+    /// Held while this member's profile is collected.
+    pub(super) databases: tokio::sync::Mutex<crate::preflight::profile::Databases>,
     /// One permit for each connection of heartbeats.
     pub(super) heartbeats: Arc<Semaphore>,
     /// For the requests of `gardenctl roll`.
@@ -56,6 +58,7 @@ impl Shared {
             state,
             allowlist: watch::Sender::new(Arc::new(allowlist)),
             logins: tokio::sync::Mutex::new(None),
+            databases: tokio::sync::Mutex::default(),
             heartbeats: Arc::new(Semaphore::new(heartbeats::CONNECTIONS_MAX)),
             maintenance: Maintenance::default(),
             covers: Covers::default(),

@@ -3,6 +3,7 @@
 pub mod commits;
 mod costs;
 mod gaps;
+mod large;
 mod maintenance;
 
 use crate::builder::Builder;
@@ -23,22 +24,24 @@ pub enum Part {
     Costs,
     /// Errors and pauses of pgbench behind PgBouncer: switchovers, and one `gardenctl roll` for every ten of them.
     Maintenance,
+    /// Write gaps of a large, busy database on cloud disks, and of the same steps without an agent. Needs root, cgroup v1 and 25 GB.
+    Large,
 }
 
 /// Everything that was measured.
 #[derive(Clone, Debug, Default)]
 pub struct Figures {
     /// What was measured, with its unit, and one value for each round.
-    pub rows: Vec<(&'static str, Vec<f64>)>,
+    pub rows: Vec<(String, Vec<f64>)>,
     progress: Progress,
 }
 
 impl Figures {
-    fn note(&mut self, name: &'static str, value: f64) {
+    fn note(&mut self, name: &str, value: f64) {
         self.progress.say(&format!("{name}: {value:.2}"));
         match self.rows.iter_mut().find(|(known, _)| *known == name) {
             Some((_, values)) => values.push(value),
-            None => self.rows.push((name, vec![value])),
+            None => self.rows.push((name.to_owned(), vec![value])),
         }
     }
 
@@ -49,18 +52,23 @@ impl Figures {
     }
 }
 
-/// Measures each part on a new cluster.
+/// Measures each part on a new cluster. `shrink` divides the size, the load and the disk speed of [`Part::Large`].
 ///
 /// # Errors
 /// When a cluster does not start or does not recover after an event.
-pub async fn run(builder: Builder, parts: &[Part], rounds: usize) -> Result<Figures> {
+pub async fn run(builder: Builder, parts: &[Part], rounds: usize, shrink: u64) -> Result<Figures> {
     let mut figures = Figures::default();
     for part in parts {
-        let cluster = start(builder.clone(), *part, figures.progress).await?;
+        let builder = match part {
+            Part::Large => large::configure(builder.clone(), shrink),
+            _ => builder.clone(),
+        };
+        let cluster = start(builder, *part, figures.progress).await?;
         match part {
             Part::Quorum => gaps::with_quorum(&cluster, rounds, &mut figures).await?,
             Part::Asynchronous => gaps::asynchronous(&cluster, rounds, &mut figures).await?,
             Part::Maintenance => maintenance::measure(&cluster, rounds, &mut figures).await?,
+            Part::Large => large::measure(&cluster, rounds, shrink, &mut figures).await?,
             Part::Costs => costs::measure(&cluster, &mut figures).await?,
         }
     }
@@ -70,7 +78,7 @@ pub async fn run(builder: Builder, parts: &[Part], rounds: usize) -> Result<Figu
 async fn start(builder: Builder, part: Part, progress: Progress) -> Result<Cluster> {
     let builder = builder.configure(|settings| {
         settings.synchronous_mode = match part {
-            Part::Quorum | Part::Maintenance => json!("quorum"),
+            Part::Quorum | Part::Maintenance | Part::Large => json!("quorum"),
             Part::Asynchronous | Part::Costs => Value::Bool(false),
         };
         if part == Part::Costs {

@@ -32,6 +32,9 @@ struct Args {
         default_value = "quorum,asynchronous,costs"
     )]
     parts: Vec<Part>,
+    /// Divides the size, the load and the disk speed of the part `large`, which leaves its times about the same.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=16))]
+    shrink: u64,
     /// Directory of the PostgreSQL binaries.
     #[arg(long, value_name = "DIR")]
     postgres: Option<PathBuf>,
@@ -58,6 +61,9 @@ fn run(args: &Args) -> Result<()> {
     if let Some(postgres) = &args.postgres {
         ours = ours.with_postgres(postgres).context("--postgres")?;
     }
+    if args.parts.contains(&Part::Large) {
+        chaos_tests::disks::enter()?;
+    }
     let runtime = chaos_tests::runtime()?;
     let builder = |binaries: Binaries| {
         let builder = Builder::new(binaries);
@@ -71,8 +77,14 @@ fn run(args: &Args) -> Result<()> {
         print_commits(&times);
         return Ok(());
     }
-    let one =
-        |binaries, rounds| runtime.block_on(bench::run(builder(binaries), &args.parts, rounds));
+    let one = |binaries, rounds| {
+        runtime.block_on(bench::run(
+            builder(binaries),
+            &args.parts,
+            rounds,
+            args.shrink,
+        ))
+    };
     let mut theirs = None;
     if let Some(patroni) = &args.patroni {
         // The path must be absolute, because each member starts in its own working directory.
@@ -127,7 +139,7 @@ fn print_table(ours: &Figures, theirs: Option<&Figures>) {
         let range = format!("{} - {}", number(low), number(high));
         let rounds = values.len().to_string();
         [
-            (*name).to_owned(),
+            name.clone(),
             rounds,
             number(value),
             range,

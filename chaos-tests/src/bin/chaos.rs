@@ -3,6 +3,7 @@
 //! ```text
 //! chaos --minutes 60 --seed 7 --json run.json --html run.html
 //! chaos --minutes 60 --nodes 2 --long-faults
+//! chaos --minutes 60 --busy --mode on
 //! chaos --row node-loss,network --runs 10 --mode on
 //! chaos --patroni --row node-loss --runs 5 --json patroni.json
 //! chaos report run.json patroni.json
@@ -60,6 +61,9 @@ struct Args {
     /// Put each data directory on a small separate file system, as the disk faults require.
     #[arg(long)]
     disks: bool,
+    /// Use a busy database: slow disks, bulk loads, long transactions, an archive, and more power cuts. Implies --disks.
+    #[arg(long)]
+    busy: bool,
     /// Write the results to this file as JSON, and update it during the run.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
@@ -137,7 +141,8 @@ fn run(args: &Args) -> Result<bool> {
         long_faults: args.long_faults,
         rested: args.rested,
         ports: args.ports,
-        disks: args.disks,
+        disks: args.disks || args.busy,
+        busy: args.busy,
         logs: args.logs.clone(),
     };
     if args.list {
@@ -148,7 +153,7 @@ fn run(args: &Args) -> Result<bool> {
     }
     // This must come first, while the process has only one thread.
     let apart = Network::enter();
-    if args.disks {
+    if options.disks {
         disks::enter()?;
     }
     let _turn = chaos_tests::turn()?;

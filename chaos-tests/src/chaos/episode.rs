@@ -5,6 +5,7 @@ use super::forecast::{DECIDED_AFTER, Forecast};
 use super::inject::{self, Fixture, Held, ProcessFault, Trouble, Who};
 use super::load::Load;
 use super::record::Run;
+use super::verdicts::Verdicts;
 use super::watch::{DeathWatch, LeaseWatch};
 use crate::cluster::{Cluster, Settled};
 use crate::exclusivity::boot_time;
@@ -64,9 +65,13 @@ impl Episode {
         run.inconclusive = self.settle_load(stage, &before).await;
         run.forecast = self.prepare(stage, held, &before).await?;
 
+        let is_judged = !self.random && !cluster.binaries().is_patroni();
+        let verdicts = is_judged
+            .then(|| Verdicts::watch(cluster, &before))
+            .transpose()?;
         let primary = cluster.member(before.leader)?;
         let old_postmaster = primary.postmaster();
-        let death = DeathWatch::start(primary.data_dir());
+        let death = self.fenced().then(|| DeathWatch::start(primary.data_dir()));
         let epoch = stage.lease.epoch();
         let from = Instant::now();
         run.at = (from - stage.begun).as_secs_f64();
@@ -84,13 +89,11 @@ impl Episode {
         load.hold(self.hold, from, primary.postgres_port, limit)
             .await;
         tokio::time::sleep_until(earliest_end).await;
-        let fenced = self.fenced();
-        if fenced {
+        if let Some(death) = &death {
             let deadline = epoch.and_then(|epoch| stage.lease.deadline(epoch));
-            run.fencing_ms = fencing_delay(&death, deadline).await;
+            run.fencing_ms = fencing_delay(death, deadline).await;
         }
-        let died = death.died();
-        drop(death);
+        let survived = death.is_some_and(|death| death.died().is_none());
         check_forecast(stage, before.leader, from, &mut run).await;
         inject::heal(cluster, stage.network, held).await?;
         run.healed = stage.begun.elapsed().as_secs_f64();
@@ -100,7 +103,11 @@ impl Episode {
         run.gap_ms = load.gap(from, last).as_secs_f64() * 1e3;
         self.judge(&before, &after, &mut run);
         let moved = after.leader != before.leader;
-        if fenced && moved && died.is_none() && !self.stops_backends() {
+        if let Some(verdicts) = verdicts {
+            let successor = (moved && run.promotions == 1).then_some(after.leader);
+            verdicts.judge(cluster, load, successor, &mut run).await?;
+        }
+        if survived && moved && !self.stops_backends() {
             run.wrong.push("the old primary did not stop".to_owned());
         }
         Ok(run)

@@ -114,6 +114,13 @@ impl Load {
         Ok(last)
     }
 
+    /// Whether no writer has got an acknowledgement in this period.
+    pub(super) fn was_stalled(&self, from: Instant, to: Instant) -> bool {
+        self.writers
+            .iter()
+            .all(|writer| writer.acked_since(from) == writer.acked_since(to))
+    }
+
     /// The longest time without an acknowledged row of any writer.
     pub(super) fn gap(&self, from: Instant, to: Instant) -> Duration {
         let writers = self.writers.iter();

@@ -11,6 +11,7 @@
 //! not count as a success. Read [`faults`](all), [`inject`](Trouble), `episode`, `load` and `chapter` first, then
 //! [`report`].
 
+mod busy;
 mod chapter;
 mod episode;
 mod faults;
@@ -22,6 +23,7 @@ mod plan;
 mod plot;
 mod record;
 pub mod report;
+mod verdicts;
 mod watch;
 
 pub use faults::{Expect, Hold, Mode, Row, all};
@@ -33,10 +35,10 @@ pub use record::{Chapter, Run, Session};
 
 use crate::cluster::Cluster;
 use crate::exclusivity::Delivery;
-use crate::netns::{Network, SUBNET};
+use crate::netns::{HUB, Network, SUBNET};
 use crate::ports::Ports;
 use crate::steps::{self, BOOTSTRAP_LIMIT, SETTLE_LIMIT};
-use crate::{Builder, clients, post_mortem, workload};
+use crate::{Builder, Member, clients, post_mortem, workload};
 use anyhow::{Context, Result};
 use chapter::Closing;
 use episode::{Episode, Stage};
@@ -147,8 +149,13 @@ impl Chaos {
     /// # Errors
     /// When the cluster has become unusable, and its replacement fails too.
     pub async fn random(&mut self, rows: &[Row], time: Duration) -> Result<()> {
+        // The time of fencing is measured only for single faults.
+        self.lease.stop();
         let outlast = self.options.long_faults.then(|| self.options.ttl());
         let mut plan = Plan::new(self.session.seed, rows, outlast);
+        if self.options.busy {
+            plan.favour_power_cuts();
+        }
         let end = Instant::now() + time;
         while Instant::now() < end {
             let chapter_end = end.min(Instant::now() + CHAPTER);
@@ -186,6 +193,10 @@ impl Chaos {
         let mut held = Held::default();
         let mut runs = Vec::new();
         let mut done = load.warm_up().await;
+        let jobs = self.options.busy.then(|| busy::Jobs::start(&self.cluster));
+        if let Some(jobs) = &jobs {
+            done = done.and(jobs.warm_up().await);
+        }
         let (mut late, mut by_hand) = (false, false);
         while done.is_ok()
             && let Some(episode) = next()
@@ -197,11 +208,15 @@ impl Chaos {
             by_hand |= episode.rows.iter().any(|(_, row)| row.by_hand);
             done = self.episode(&episode, &load, &mut held, &mut runs).await;
         }
+        let done = done.and(jobs.map_or(Ok(()), busy::Jobs::finish));
         let begun = load.begun;
         let seen = load.stop().await;
-        let closed = match done {
-            Ok(()) => {
-                let after = self.cluster.settle(SETTLE_LIMIT).await?;
+        let after = match done {
+            Ok(()) => self.cluster.settle(SETTLE_LIMIT).await,
+            Err(error) => Err(error),
+        };
+        let closed = match after {
+            Ok(after) => {
                 let delivery = if late {
                     Delivery::Late
                 } else {
@@ -351,6 +366,8 @@ async fn build(options: &Options, network: Option<&Network>) -> Result<Cluster> 
         json!([
             "local all all trust",
             format!("host replication replicator {subnet} scram-sha-256"),
+            // The clients log in many times a second, and hashing their passwords is expensive.
+            format!("host all all {HUB}/32 trust"),
             format!("host all all {subnet} scram-sha-256"),
         ])
     };
@@ -362,6 +379,7 @@ async fn build(options: &Options, network: Option<&Network>) -> Result<Cluster> 
         .networks(network.map(Network::namespaces).unwrap_or_default())
         .etcd_networks(network.map(Network::etcd_namespaces).unwrap_or_default())
         .disks(options.disks)
+        .slow_disks(options.busy)
         .prefix(PREFIX)
         .configure(|settings| {
             settings.synchronous_mode = options.mode.setting();
@@ -376,7 +394,13 @@ async fn build(options: &Options, network: Option<&Network>) -> Result<Cluster> 
                 "postgresql": { "pg_hba": hba(subnet), "callbacks": callbacks },
             });
         });
-    let cluster = builder.start().await?;
+    let cluster = builder.prepare()?;
+    if options.busy {
+        busy::configure(&cluster)?;
+        crate::session::reconnect_slowly();
+    }
+    cluster.start_etcd().await?;
+    cluster.members().iter().try_for_each(Member::start)?;
     cluster.settle(BOOTSTRAP_LIMIT).await?;
     Ok(cluster)
 }

@@ -32,6 +32,8 @@ pub struct Options {
     pub ports: u16,
     /// Whether each data directory has a disk of its own.
     pub disks: bool,
+    /// Whether the database is busy, and its disks are slow.
+    pub busy: bool,
     /// The directory for the agents' logs of runs that went wrong.
     pub logs: Option<PathBuf>,
 }
@@ -75,6 +77,7 @@ impl Options {
                 !network && trouble.needs_network(),
                 "needs network namespaces",
             ),
+            (self.busy && trouble.needs_operator(), "needs an operator"),
             (!self.disks && trouble.needs_disks(), "needs --disks"),
             (
                 self.binaries.is_patroni() && trouble.only_ours(),

@@ -43,6 +43,11 @@ impl LeaseWatch {
         Self { seen, task }
     }
 
+    /// Stops reading.
+    pub fn stop(&self) {
+        self.task.abort();
+    }
+
     /// The newest epoch that was seen.
     pub fn epoch(&self) -> Option<u64> {
         self.lock().keys().next_back().copied()
@@ -61,7 +66,7 @@ impl LeaseWatch {
 
 impl Drop for LeaseWatch {
     fn drop(&mut self) {
-        self.task.abort();
+        self.stop();
     }
 }
 

@@ -8,7 +8,7 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 
 /// Waits until `doctor` ends with `code`, and has for each pair a line with that level and that text. Returns its output.
-async fn reports(cluster: &Cluster, code: i32, lines: &[(&str, &str)]) -> Result<String> {
+pub async fn reports(cluster: &Cluster, code: i32, lines: &[(&str, &str)]) -> Result<String> {
     wait::until("the findings of doctor", SETTLE_LIMIT, || async {
         let ran = cluster.ctl(&["doctor"]).await;
         let (status, said) = ran.map_err(|err| format!("{err:#}"))?;

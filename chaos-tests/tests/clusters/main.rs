@@ -2,6 +2,7 @@
 //!
 //! Each test has a network of its own (`deploy/lib/isolate`), so all tests can use the same ports.
 
+mod archive;
 mod bootstrap;
 mod calm;
 mod configuration;
@@ -10,8 +11,11 @@ mod doctor;
 mod emergencies;
 mod etcd_outage;
 mod failover;
+mod guarantees;
+mod large;
 mod log_phrases;
 mod lost;
+mod networked;
 mod one_primary;
 mod pages;
 mod patroni;
@@ -19,6 +23,7 @@ mod pause;
 mod poolers;
 mod quiet_lease;
 mod random;
+mod relay;
 mod restore;
 mod routing;
 mod rows;
@@ -29,3 +34,4 @@ mod slow_host;
 mod switchover;
 mod synchronous;
 mod upgrade;
+mod verdicts;

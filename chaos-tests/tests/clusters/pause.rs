@@ -3,7 +3,7 @@
 use anyhow::ensure;
 use chaos_tests::steps::{self, BOOTSTRAP_LIMIT, SETTLE_LIMIT};
 use chaos_tests::{Builder, Fault, Writer, checker, cluster_test, wait};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
 #[test]
@@ -28,7 +28,7 @@ fn pause_forbids_failover_and_resume_allows_it_again() {
             }
             tokio::time::sleep(wait::POLL).await;
         }
-        cluster.ctl_ok(&["resume"]).await?;
+        cluster.patch(json!({ "pause": null })).await?;
         let after = cluster.settle(SETTLE_LIMIT).await?;
         ensure!(
             after.leader != before.leader,
@@ -54,7 +54,7 @@ fn nobody_takes_over_from_a_primary_whose_agent_was_stopped_in_pause() {
         cluster.ctl_ok(&["pause", "--wait"]).await?;
         let old = cluster.member(before.leader)?;
         old.stop_agent()?;
-        cluster.ctl(&["resume"]).await?;
+        cluster.patch(json!({ "pause": null })).await?;
         // Long enough for others to have taken over.
         let until = Instant::now() + Duration::from_secs(15);
         while Instant::now() < until {

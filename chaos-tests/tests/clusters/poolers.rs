@@ -25,7 +25,11 @@ async fn cluster(local: serde_json::Value) -> Result<Cluster> {
 /// Returns what `gardenctl` has printed, and the candidate.
 async fn switchover(cluster: &Cluster, more: &[&str]) -> Result<(String, usize)> {
     let settled = cluster.settle(SETTLE_LIMIT).await?;
-    let next = *settled.replicas.first().context("a standby")?;
+    // The last leader streams a moment before it is synchronous.
+    let next = *settled
+        .synchronous
+        .first()
+        .context("a synchronous standby")?;
     let name = cluster.member(next)?.name.as_str();
     let args = [&["switchover", "--force", "--candidate", name], more].concat();
     Ok((cluster.ctl_ok(&args).await?, next))

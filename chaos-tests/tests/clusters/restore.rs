@@ -91,7 +91,7 @@ async fn start(cluster: &Cluster, shared: &Path) -> Result<()> {
 }
 
 /// Waits until either standby could take over.
-async fn whole(cluster: &Cluster) -> Result<Settled> {
+pub async fn whole(cluster: &Cluster) -> Result<Settled> {
     wait::until("two standbys that vote", BOOTSTRAP_LIMIT, || async {
         let now = cluster.look().await?;
         let both = now.synchronous.len() == 2;

@@ -90,6 +90,10 @@ const MARKS: &[(&str, &str)] = &[
         "disk-replaced",
         "a member returned without its data and state",
     ),
+    (
+        "operator-follows-advice",
+        "a person restored writes as gardenctl explain advises",
+    ),
     ("job-failed", "a job failed"),
     ("operator-copies-anew", "a person had a member copied anew"),
 ];

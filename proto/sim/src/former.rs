@@ -12,7 +12,16 @@ pub fn decide_with(
     (o, m, s): (&Observation, &Memory, &Settings),
 ) -> (Decision, Memory) {
     match mutation {
-        Mutation::QuorumOneShort => decide(&one_vote_less(o), m, s),
+        Mutation::QuorumOneShort => {
+            let mut s = s.clone();
+            // Without slots all standbys vote, whatever the quorum is.
+            s.cluster.use_slots = true;
+            decide(&one_vote_less(o), m, &s)
+        }
+        Mutation::PromiseWithoutCompare
+        | Mutation::PromiseForgotten
+        | Mutation::WithdrawDiskFirst
+        | Mutation::LowerBoundTrusted => decide(&without_second_guards(o, s), m, s),
         Mutation::ListShrinks if leads_by_record(o, s) => {
             let mut s = s.clone();
             s.cluster.failsafe_mode.get_or_insert(true);
@@ -20,7 +29,11 @@ pub fn decide_with(
         }
         Mutation::RestoreUnnoticed => {
             let etcd = Default::default();
-            decide(o, &Memory { etcd, ..m.clone() }, s)
+            decide(
+                &without_second_guards(o, s),
+                &Memory { etcd, ..m.clone() },
+                s,
+            )
         }
         Mutation::PromiseKept if has_enough_promises(o, s) => {
             let (mut decision, memory) = decide(o, m, s);
@@ -43,6 +56,23 @@ pub fn decide_with(
         | Mutation::GrantWithoutStream => decide(&shown(mutation, o.clone(), s), m, s),
         _ => decide(o, m, s),
     }
+}
+
+/// Hides what would repair the mistake: the disk's copy of the cluster, and our cut-off if only etcd has it.
+fn without_second_guards(o: &Observation, s: &Settings) -> Observation {
+    let mut o = Observation {
+        remembered: None,
+        ..o.clone()
+    };
+    let key = o
+        .dcs
+        .view
+        .as_mut()
+        .and_then(|view| view.fences.get_mut(&s.me));
+    if let Some(key) = key.filter(|_| o.postgres.promised.is_none()) {
+        key.promise.epoch = proto::ids::Epoch(0);
+    }
+    o
 }
 
 fn leads_by_record(o: &Observation, s: &Settings) -> bool {
@@ -75,6 +105,8 @@ fn shown(mutation: Mutation, mut o: Observation, s: &Settings) -> Observation {
         }
         (Mutation::ScheduledCounts, Some(request)) if request.scheduled_at.is_some() => {
             (request.scheduled_at, request.old_primary_is_down) = (None, true);
+            // Otherwise the request would be ignored as an interrupted switchover.
+            request.leader = None;
         }
         (Mutation::OverrideImplied, Some(request)) if !s.cluster.pause => {
             request.old_primary_is_down = true;

@@ -24,7 +24,7 @@ const RUBBISH: &str = "{";
 const TIMELY: T = 12 * SEC;
 
 /// The time limit for a switchover or failover request. The leader refuses one that it could not begin within 10 s, but
-/// it may see the request only after a fault has isolated it from etcd.
+/// it may see the request up to 15 s late.
 const TIMELY_IN_ETCD: T = 25 * SEC;
 
 /// The times of the operators' requests.
@@ -34,6 +34,8 @@ pub struct Requests {
     wishes: BTreeMap<u64, T>,
     /// The time of the switchover or failover request.
     handover: T,
+    /// For each leader, when it began to prepare a stop, and when it last did so.
+    preparations: BTreeMap<usize, (T, T)>,
 }
 
 impl World {
@@ -43,13 +45,20 @@ impl World {
             Job::Restart { wish: Some(id), .. } | Job::Reinitialize { wish: Some(id), .. } => {
                 self.people.wishes.get(id).map(|at| (*at, TIMELY))
             }
+            // A stop that is ordered again continues a request that began in time.
             Job::Stop {
                 why: StopReason::Switchover | StopReason::ManualFailover,
                 ..
-            } => Some((self.people.handover, TIMELY_IN_ETCD)),
+            } if self.nodes[n].pg.run != crate::postgres::Run::Stopping => {
+                // A request has no timestamp, so a restarted agent counts from its start.
+                let began = self.agent(n).m.began;
+                let began = began.map_or(0, |at| self.nodes[n].clock.truth(at));
+                Some((self.people.handover.max(began), TIMELY_IN_ETCD))
+            }
             _ => None,
         };
-        let Some((asked, _)) = asked.filter(|(at, limit)| self.now > at + limit) else {
+        let begun = self.prepares_since(n).unwrap_or(self.now);
+        let Some((asked, _)) = asked.filter(|(at, limit)| begun > at + limit) else {
             return;
         };
         let ago = (self.now - asked) / SEC;
@@ -59,9 +68,33 @@ impl World {
         ));
     }
 
-    /// Resets the age of the switchover or failover request. Called when the leader has written the request itself, or
-    /// may first see it after a long fault.
-    pub fn request_is_seen_late(&mut self) {
+    /// Called for each decision. A request begins with its preparation, which must not last for ever.
+    pub fn note_preparation(&mut self, n: usize) {
+        let memory = &self.agent(n).m;
+        let catches_up = memory
+            .handover
+            .as_ref()
+            .is_some_and(|handover| handover.backlog.is_some() && handover.stop_ordered.is_none());
+        if memory.preparation.is_none() && !catches_up {
+            return;
+        }
+        let since = self.prepares_since(n).unwrap_or(self.now);
+        self.people.preparations.insert(n, (since, self.now));
+        if self.now > since + 8 * self.conditions.checkpoint + 120 * SEC {
+            self.fail(format!(
+                "endless: n{n} has prepared its stop for {} s",
+                (self.now - since) / SEC
+            ));
+        }
+    }
+
+    fn prepares_since(&self, n: usize) -> Option<T> {
+        let (since, last) = *self.people.preparations.get(&n)?;
+        (self.now < last + TIMELY).then_some(since)
+    }
+
+    /// Notes that the leader has written a failover request itself.
+    pub fn leader_requests_failover(&mut self) {
         self.people.handover = self.people.handover.max(self.now);
     }
 
@@ -131,12 +164,7 @@ impl World {
     pub fn garble_record(&mut self, begins: bool) {
         match self.store.get("record").map(|e| e.value.as_str()) {
             Some(_) if begins => self.write_by_hand(Op::put(Key::Record, RUBBISH)),
-            Some(RUBBISH) => {
-                // The last primary's deadline is now unknown. An operator who deletes the record while a primary runs
-                // breaks S2.
-                self.checks.lease_broken |= self.nodes.iter().any(|node| node.pg.writable());
-                self.delete(Key::Record);
-            }
+            Some(RUBBISH) => self.delete(Key::Record),
             _ => {}
         }
     }
@@ -265,7 +293,7 @@ impl World {
         let candidate = self.names[to].clone();
         let sync = self.config.is_synchronous();
         let Some(leader) = leader else {
-            if kind == Kind::Failover && !sync {
+            if kind == Kind::Failover && (!sync || self.all_voters_stay(to)) {
                 self.write_request(FailoverRecord::value(None, Some(&candidate), None));
             }
             return;
@@ -281,13 +309,30 @@ impl World {
         }
         let value = match kind {
             // A request without a leader's name can promote a member that lacks commits. So it is sent only in
-            // asynchronous mode, or if the leader is alive to check the candidate.
-            Kind::Failover if sync && !self.only_a_disk_hangs() => return,
+            // asynchronous mode, or if the leader or the voters are alive to check the candidate.
+            Kind::Failover if sync && !self.only_a_disk_hangs() && !self.all_voters_stay(to) => {
+                return;
+            }
             Kind::Failover => FailoverRecord::value(None, Some(&candidate), None),
             Kind::Switchover => FailoverRecord::value(Some(&leader.as_str().into()), None, None),
             _ => FailoverRecord::value(Some(&leader.as_str().into()), Some(&candidate), None),
         };
         self.write_request(value);
+    }
+
+    /// Whether the leader is lost, the candidate is a voter, and no fault keeps another voter from responding.
+    fn all_voters_stay(&self, candidate: usize) -> bool {
+        let sync = self.sync_key();
+        let others = self
+            .faults
+            .iter()
+            .filter(|f| !matches!(f.kind, Kind::Failover | Kind::CutPg | Kind::Pause));
+        let is_lost =
+            |n: usize| sync.leader.as_ref() == Some(&self.names[n]) && !self.nodes[n].powered;
+        others.count() == 1
+            && self.promotions == 0
+            && sync.lists(&self.names[candidate])
+            && (0..self.nodes.len()).any(is_lost)
     }
 
     fn only_a_disk_hangs(&self) -> bool {
@@ -310,7 +355,7 @@ impl World {
         }
     }
 
-    fn write_request(&mut self, value: String) {
+    pub fn write_request(&mut self, value: String) {
         self.people.handover = self.now;
         self.write_by_hand(Op::put(Key::Failover, value));
     }

@@ -57,6 +57,15 @@ pub struct Standing {
     /// newer timeline.
     #[serde(default)]
     pub leaders_timeline: Option<Timeline>,
+    /// A standby's configuration is written without `restore_command`, until it knows where the new timeline begins.
+    #[serde(default)]
+    pub archive_off: bool,
+    /// This member remembers a later state of the cluster than etcd shows (guarantee S23).
+    #[serde(default)]
+    pub etcd_outdated: bool,
+    /// What the disk should remember of the cluster, if it has something else.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remember: Option<Box<super::seen::Remembered>>,
     /// The leases that the renewal thread must keep alive.
     pub goal: LeaseGoal,
 }
@@ -96,6 +105,10 @@ pub enum Action {
     Configure(WantedConf),
     /// Run `CHECKPOINT`, so that `pg_rewind` can use this server as its source.
     Checkpoint,
+    /// Run `CHECKPOINT` at once, so that a shutdown has less to write.
+    CheckpointBeforeStop,
+    /// Load the blocks of our buffer cache on these servers, within `garden.prewarm_timeout`.
+    Prewarm(Vec<Upstream>),
     /// Query, pause or resume the PgBouncers.
     Poolers(PoolerOrder),
     /// Bring the replication slots to this state.
@@ -145,7 +158,8 @@ pub enum Action {
     ClearMark,
     /// Resume WAL replay, whether PostgreSQL or an operator has paused it.
     ResumeReplay,
-    /// Terminate a WAL receiver that has been connecting for this long. PostgreSQL starts a new one.
+    /// Terminate a WAL receiver of at least this age that is connecting, or waits at the end of a timeline.
+    /// PostgreSQL starts a new one.
     EndReceiver(Duration),
     /// Run a callback script.
     Callback {
@@ -183,7 +197,8 @@ impl Action {
         match self {
             Self::Write { task, .. } => Some(*task),
             Self::Configure(_) => Some(Task::Configure),
-            Self::Checkpoint => Some(Task::Checkpoint),
+            Self::Checkpoint | Self::CheckpointBeforeStop => Some(Task::Checkpoint),
+            Self::Prewarm(_) => Some(Task::Prewarm),
             Self::Poolers(_) => Some(Task::Poolers),
             Self::Slots(_) => Some(Task::Slots),
             Self::ClearMark => Some(Task::ClearMark),
@@ -295,3 +310,6 @@ pub enum LeaseGoal {
         vouched: Duration,
     },
 }
+
+/// The exit status after a failed bootstrap, with `garden.bootstrap_exit_status`.
+pub const BOOTSTRAP_FAILED: u8 = 3;

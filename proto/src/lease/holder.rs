@@ -120,6 +120,7 @@ impl Holder {
                     length: Duration::from_millis(written.l_ms),
                     modified: *modified,
                     seq: written.seq,
+                    unvouched: false,
                 };
                 return self.hold(o, written, held);
             }
@@ -154,6 +155,7 @@ impl Holder {
             length,
             modified: entry.modified,
             seq: record.seq,
+            unvouched: false,
         };
         let record = record.clone();
         self.hold(o, record, held)

@@ -11,6 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Lower file numbers belong to system catalogs (`FirstNormalObjectId`).
 const FIRST_USER_FILE: u32 = 16384;
 
+/// The catalog `pg_largeobject`, which holds user data.
+const LARGE_OBJECTS: u32 = 2613;
+
 /// The maximum size of each collection. Beyond it, commits are still counted, but their tables are unknown.
 const ENTRIES_MAX: usize = 100_000;
 
@@ -195,7 +198,7 @@ impl Counter {
             || changes.is_empty()
             || part("rels: ").is_some()
             || self.overflowed;
-        changes.retain(|file, _| file.number >= FIRST_USER_FILE);
+        changes.retain(|file, _| file.number >= FIRST_USER_FILE || file.number == LARGE_OBJECTS);
         let counts = &mut self.counts;
         counts.commits += 1;
         counts.commits_with_unknown_tables += u64::from(unknown);
@@ -303,5 +306,11 @@ mod tests {
         let counter = count(OUTPUTS[0], Lsn(1));
         let shared = |file| counter.is_shared(RelationFile::parse(file).expect("a file"));
         assert!(shared("1663/12972/16384") && !shared("1663/12972/16397"));
+    }
+
+    #[test]
+    fn large_objects_are_listed_like_a_table() {
+        let tail = count(&OUTPUTS[0].replace("/16384 ", "/2613 "), Lsn(1)).tail();
+        assert_eq!((tail.catalog_commits, tail.tables.len()), (1, 2));
     }
 }

@@ -15,7 +15,7 @@ pub(super) fn part(page: &mut Page, published: &Published) {
     );
     page.flag(
         "garden_agent_archiving_failed",
-        "1 while WAL files wait because archiving fails or hangs.",
+        "1 while WAL files wait because archiving fails or hangs, or a change of leader has left a gap in the archive.",
         published.archiving_failed,
     );
 }

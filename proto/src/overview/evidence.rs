@@ -4,6 +4,7 @@
 //! The journal is on disk, so these facts survive a restart of the agent. They do not influence any
 //! decision.
 
+use super::silence::Silence;
 use crate::config::{Settings, SyncMode};
 use crate::core::judge::election;
 use crate::core::seen::{ControlState, DataDir, Job, JobEnd, Process, Sql, SqlSample};
@@ -60,7 +61,13 @@ pub struct Evidence {
 impl Evidence {
     /// Collects the facts to log with a decision. `memory` is the agent's state before the
     /// decision.
-    pub fn of(seen: &Observation, memory: &Memory, settings: &Settings, made: &Decision) -> Self {
+    pub fn of(
+        seen: &Observation,
+        memory: &Memory,
+        settings: &Settings,
+        made: &Decision,
+        silence: &Silence,
+    ) -> Self {
         let started = made.actions.iter().filter_map(|action| match action {
             Action::Start(job) => Some(job),
             _ => None,
@@ -83,7 +90,7 @@ impl Evidence {
             stalled_since: stalls.into_iter().flatten().min().map(|at| wall(seen, at)),
             shutdown: shutdown(seen),
             discards: seen.postgres.data_dir == DataDir::Empty || jobs.clone().any(discards),
-            leader_seen: other.and_then(|name| last_sign(seen, memory, name)),
+            leader_seen: other.and_then(|_| last_sign(seen, silence)),
             leader,
             synchronous: CLAIMS.contains(&made.reason.rule()) && is_covered(seen, memory, settings),
             promotes_to: jobs.find_map(|job| match job {
@@ -128,14 +135,14 @@ fn shutdown(seen: &Observation) -> Option<(Timeline, Lsn)> {
     Some((control.timeline, control.checkpoint_end?))
 }
 
-fn last_sign(seen: &Observation, memory: &Memory, leader: &MemberName) -> Option<WallTime> {
-    let heartbeat = seen.heartbeats.get(leader).map(|heartbeat| heartbeat.at);
-    let agent = wall(seen, heartbeat.max(memory.doubt.last_sign())?);
+fn last_sign(seen: &Observation, silence: &Silence) -> Option<WallTime> {
+    let agent = wall(seen, silence.worked()?);
     // Also use the time of the last replayed commit, which under load is closer to the leader's
     // failure. That time alone is not enough, because an idle primary may commit nothing for hours.
     let commit = sample(seen).and_then(|sample| sample.replayed_timestamp.as_deref());
     let commit = commit.and_then(WallTime::parse);
-    Some(commit.map_or(agent, |commit| commit.max(agent).min(seen.wall)))
+    let end = silence.unrouted().map_or(seen.wall, |at| wall(seen, at));
+    Some(commit.map_or(agent, |commit| commit.max(agent)).min(end))
 }
 
 /// Whether this failover candidate is certain to have every commit that the old primary has

@@ -1,9 +1,12 @@
 //! The input of an overview: the keys in etcd, and what the members report.
 
+use super::receipt::Receipt;
 use crate::config::ClusterConfig;
 use crate::dcs::{ClusterView, MemberRecord};
 use crate::ids::MemberName;
 use crate::rest::live::Heard;
+use crate::rest::profile::Profile;
+use crate::time::WallTime;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -51,6 +54,14 @@ pub struct Facts {
     pub heard: Heard,
     /// What the agents report about themselves. It may be empty.
     pub reports: Reports,
+    /// The members' values in force, where they were requested and received.
+    pub profiles: BTreeMap<MemberName, Profile>,
+    /// What each change of leader has lost, if that was requested.
+    pub receipts: Vec<Receipt>,
+    /// etcd would lose its majority together with the leader's machine.
+    pub etcd_needs_leader: bool,
+    /// When the facts were collected.
+    pub now: WallTime,
 }
 
 impl Facts {
@@ -62,6 +73,35 @@ impl Facts {
     /// The leader's member key, if it exists.
     pub fn leader_record(&self) -> Option<&MemberRecord> {
         self.view.member(self.leader()?)
+    }
+
+    /// The host of a running leader, if some standby is on another one.
+    pub fn leader_host(&self) -> Option<String> {
+        let host = |record: &MemberRecord| {
+            Some(crate::rest::cluster::host_and_port(record.conn_url.as_deref()?)?.0)
+        };
+        let own = host(self.leader_record().filter(|record| record.is_running())?)?;
+        self.standbys()
+            .filter_map(|(_, record)| host(record))
+            .any(|other| other != own)
+            .then_some(own)
+    }
+
+    /// The members whose keys have expired, by name or else by the name of the slot that is kept for them.
+    pub fn missing(&self) -> Vec<MemberName> {
+        let mut missing = crate::core::judge::failsafe::missing(&self.view, &self.config);
+        for slot in &self.view.status.retain_slots {
+            if self
+                .view
+                .members
+                .keys()
+                .chain(&missing)
+                .all(|name| name.slot_name() != *slot)
+            {
+                missing.push(slot.as_str().into());
+            }
+        }
+        missing
     }
 
     /// All members, ordered by name.

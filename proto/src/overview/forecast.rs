@@ -24,7 +24,7 @@ pub enum Forecast {
         /// The members that may take over, by name; never empty. The member with the most WAL at
         /// that moment wins.
         successors: Vec<MemberName>,
-        /// About how long the members wait before they replace a leader whose machine is lost.
+        /// About how long it takes to replace a leader whose machine is lost, including the successor's replay.
         seconds: u64,
         /// What the failover would lose.
         loss: Loss,
@@ -57,6 +57,8 @@ pub enum Loss {
 pub enum Blocker {
     /// etcd does not respond.
     EtcdUnavailable,
+    /// Too few servers of etcd respond, apart from those on the leader's machine.
+    EtcdQuorum,
     /// etcd accepts no writes.
     EtcdFull,
     /// The leader lock `/record` cannot be parsed.
@@ -76,6 +78,7 @@ impl fmt::Display for Blocker {
         f.write_str(match self {
             Self::EtcdUnavailable => "etcd is unavailable",
             Self::EtcdFull => "etcd is full",
+            Self::EtcdQuorum => "etcd would lose its majority together with the leader's machine",
             Self::RecordUnreadable => "/record in etcd cannot be read",
             Self::Paused => "the cluster is paused",
             Self::Forgotten => "etcd has lost the data of this cluster",
@@ -100,7 +103,7 @@ impl Forecast {
         let wins = |name: &&MemberName| verdicts.get(*name) == Some(&Verdict::Best);
         if able.iter().any(wins) {
             return Self::Ready {
-                seconds: after_loss(facts),
+                seconds: after_loss(facts).saturating_add(replay_seconds(facts, &able)),
                 loss: loss(facts, &able),
                 successors: able.into_iter().cloned().collect(),
             };
@@ -112,6 +115,10 @@ impl Forecast {
         let by_cut_off = can_cut_off(facts) && verdicts.values().any(lacks_votes);
         let mut standbys = facts.standbys();
         let soon = standbys.any(|(name, record)| may_become_eligible(facts, name, record));
+        let soon = soon
+            || (facts.config.is_synchronous()
+                && super::planned::is_settling(facts)
+                && facts.standbys().any(|(_, record)| may_synchronize(record)));
         match !able.is_empty() || by_cut_off || soon {
             true => Self::Unknown,
             false => Self::None(Blocker::NoCandidate),
@@ -128,6 +135,20 @@ impl Forecast {
     }
 }
 
+fn may_synchronize(record: &MemberRecord) -> bool {
+    let tags = Tags(record.tags.clone());
+    !tags.nofailover() && !tags.nosync() && record.state.as_deref() != Some(SILENT)
+}
+
+/// The seconds that the quickest of these members needs for its replay backlog.
+fn replay_seconds(facts: &Facts, able: &[&MemberName]) -> u64 {
+    let reported = |name: &MemberName| facts.report(name)?.get("replay_seconds")?.as_u64();
+    able.iter()
+        .map(|name| reported(name).unwrap_or(0))
+        .min()
+        .unwrap_or(0)
+}
+
 /// What prevents a failover, whatever the state of the standbys.
 pub fn blocker(facts: &Facts) -> Option<Blocker> {
     let forgotten = facts.leader().is_none() && facts.is_forgotten();
@@ -139,6 +160,7 @@ pub fn blocker(facts: &Facts) -> Option<Blocker> {
         (facts.config.pause, Blocker::Paused),
         (forgotten, Blocker::Forgotten),
         (facts.standbys().next().is_none(), Blocker::NoStandby),
+        (facts.etcd_needs_leader, Blocker::EtcdQuorum),
     ];
     let mut blockers = blockers.into_iter();
     blockers.find_map(|(applies, blocker)| applies.then_some(blocker))
@@ -263,6 +285,7 @@ fn barred(verdict: &Verdict) -> Option<String> {
             format!("it is on timeline {mine}, and {peer} on timeline {its}")
         }
         Verdict::PeerIsPrimary { peer } => format!("{peer} runs as a primary"),
+        Verdict::Diverged => String::from("its WAL has diverged from that of the leader"),
         Verdict::NoFailover => NOFAILOVER.to_owned(),
         Verdict::Best
         | Verdict::Requested
@@ -271,6 +294,8 @@ fn barred(verdict: &Verdict) -> Option<String> {
         | Verdict::HigherPriority { .. }
         | Verdict::PeerInLeadersSite { .. }
         | Verdict::PeerReplays { .. }
+        | Verdict::PeerIsFitter { .. }
+        | Verdict::LeaderRecovers { .. }
         | Verdict::LeaveTo { .. }
         | Verdict::SteppingDown { .. } => return None,
     })
@@ -321,7 +346,7 @@ fn can_cut_off(facts: &Facts) -> bool {
     let voters = standbys.filter(|(name, record)| record.is_running() && view.sync.lists(name));
     election::sync_active(view, config)
         && cut_offs::impossible(view, config).is_none()
-        && voters.count() >= cut_offs::needed(view)
+        && voters.count() >= cut_offs::needed(view, config)
 }
 
 /// The seconds from the loss of the leader's machine until the leader is replaced.

@@ -4,27 +4,33 @@
 //! All texts are plain text, and may contain names and messages from outside. Commands in a sentence are in backticks.
 
 pub mod change;
+pub mod differences;
 pub mod evidence;
 mod facts;
 pub mod forecast;
 pub mod local;
+mod planned;
 pub mod problems;
 pub mod progress;
 pub mod receipt;
+pub mod silence;
 pub mod tree;
 pub mod verdict;
+mod way_out;
 pub mod work;
 
 pub use facts::{EtcdState, Facts, NoReport, Reports};
 pub use forecast::{Blocker, Forecast, Loss};
 pub use problems::Problem;
 pub use tree::{Node, Role};
+pub use way_out::WayOut;
 pub use work::{Work, WorkKind};
 
 /// How urgently an operator is needed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
     /// Nothing needs attention.
+    #[default]
     Ok,
     /// The cluster serves clients and could fail over, but something needs attention. A paused
     /// cluster also has this severity.
@@ -67,13 +73,26 @@ impl Overview {
     /// Evaluates the state of the cluster.
     pub fn of(facts: &Facts) -> Self {
         let forecast = Forecast::of(facts);
-        let mut problems = problems::all(facts);
+        let planned = planned::change(facts, forecast.is_ready() != Some(false));
+        let mut problems = problems::all(facts, planned.is_some() || planned::is_settling(facts));
         problems.sort_by_key(|problem| std::cmp::Reverse(problem.severity));
         let severities = problems.iter().map(|problem| problem.severity);
+        let (headline, outlook, severity) = match planned {
+            Some(headline) => (
+                headline,
+                String::from("Writes pause briefly; nothing needs to be done."),
+                Severity::Warning,
+            ),
+            None => (
+                verdict::headline(facts),
+                verdict::outlook(facts, &forecast),
+                verdict::severity(facts, &forecast),
+            ),
+        };
         Self {
-            headline: verdict::headline(facts),
-            outlook: verdict::outlook(facts, &forecast),
-            severity: severities.fold(verdict::severity(facts, &forecast), Severity::max),
+            headline,
+            outlook,
+            severity: severities.fold(severity, Severity::max),
             tree: tree::of(facts, &problems),
             work: work::all(facts),
             forecast,

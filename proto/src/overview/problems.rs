@@ -1,6 +1,9 @@
 //! The problems that need an operator, each with a description, advice, and a command to copy.
 
+use super::differences::{self, Kind};
+use super::receipt::State;
 use super::{EtcdState, Facts, NoReport, Severity, forecast, verdict};
+use crate::config::Tags;
 use crate::core::reason::{Cause, advice, with_advice};
 use crate::dcs::MemberRecord;
 use crate::ids::MemberName;
@@ -70,9 +73,23 @@ fn command(action: &str) -> Option<String> {
     command.chars().all(literal).then(|| command.to_owned())
 }
 
-/// The [`notes`], and the problems that `gardenctl list` shows in its table.
-pub(super) fn all(facts: &Facts) -> Vec<Problem> {
+/// The [`notes`], and the problems that `gardenctl list` shows in its table. While the leader `changes`, members stop and
+/// commits wait as a matter of course.
+pub(super) fn all(facts: &Facts, changes: bool) -> Vec<Problem> {
     let mut all = notes(facts);
+    if let Some(blocked) = commits_blocked(facts).filter(|_| changes) {
+        all.iter_mut()
+            .filter(|problem| **problem == blocked)
+            .for_each(|problem| problem.severity = Severity::Warning);
+    }
+    all.extend(lost_commits(facts));
+    all.extend(
+        differences::all(facts)
+            .iter()
+            .filter(|one| one.kind != Kind::LocalSlot)
+            .map(|one| Problem::new(&one.text, None)),
+    );
+    all.extend(defects(facts));
     if facts.etcd == EtcdState::Unavailable {
         let fact = match facts.others_may_reach_etcd() {
             true => "the member that serves this page cannot reach etcd",
@@ -88,14 +105,17 @@ pub(super) fn all(facts: &Facts) -> Vec<Problem> {
         let fact = match facts.leader() {
             _ if reported => continue,
             _ if !record.is_running() => forecast::not_running(record),
-            Some(_) if !leads && record.replication_state.is_none() => {
+            Some(_)
+                if (!leads || facts.config.standby_cluster.is_some())
+                    && record.replication_state.is_none() =>
+            {
                 String::from("it receives no WAL")
             }
             _ => continue,
         };
         let action = format!("`gardenctl explain {name}` shows why");
         let problem = Problem::new(&fact, Some(&action));
-        all.push(problem.critical_if(leads).of(name));
+        all.push(problem.critical_if(leads && !changes).of(name));
     }
     all
 }
@@ -145,6 +165,7 @@ fn of_cluster(facts: &Facts) -> Vec<Problem> {
         found.push(full.critical_if(true));
     }
     found.extend(commits_blocked(facts));
+    found.extend(archive_gap(facts));
     found.extend(facts.config_problems.iter().map(|problem| {
         Problem::new(
             &format!(
@@ -164,8 +185,22 @@ fn of_cluster(facts: &Facts) -> Vec<Problem> {
 }
 
 /// Reports that all commits hang: too few synchronous standbys are streaming, and
-/// `synchronous_mode_strict` requires them.
+/// `synchronous_mode_strict` requires them; or they stream, but confirm nothing.
 pub fn commits_blocked(facts: &Facts) -> Option<Problem> {
+    too_few_standbys(facts).or_else(|| {
+        let seconds = facts
+            .report(facts.leader()?)?
+            .get("commits_wait_seconds")?
+            .as_u64()?;
+        let fact = format!("commits have waited {seconds} s for the synchronous standbys");
+        Some(
+            Problem::new(&fact, Some("Check their disks, and the network to them"))
+                .critical_if(true),
+        )
+    })
+}
+
+fn too_few_standbys(facts: &Facts) -> Option<Problem> {
     let (sync, config) = (&facts.view.sync, &facts.config);
     let strict = config.synchronous_mode_strict && config.is_synchronous();
     let leader_runs = facts.leader_record().is_some_and(MemberRecord::is_running);
@@ -203,18 +238,74 @@ pub fn second_primaries(facts: &Facts) -> Vec<Problem> {
     found.map(problem).collect()
 }
 
-/// Members whose keys have expired, and whose replication slots are still kept.
+/// Members whose keys have expired, and which the cluster still expects.
 pub fn missing_members(facts: &Facts) -> Vec<Problem> {
-    let slots = facts.view.status.retain_slots.iter();
-    let gone = slots.filter(|slot| facts.members().all(|(name, _)| name.slot_name() != **slot));
-    let problem = |slot| {
+    let problem = |name: &MemberName| {
         let text = format!(
-            "the member with the replication slot {slot} is gone: start its agent. If it was removed permanently, \
-             `gardenctl forget` drops the slot before member_slots_ttl has passed"
+            "the member with the replication slot {} is gone: start its agent. If it was removed permanently, \
+             `gardenctl forget` drops the slot before member_slots_ttl has passed",
+            name.slot_name()
         );
         Problem::new(&text, None)
     };
-    gone.map(problem).collect()
+    facts.missing().iter().map(problem).collect()
+}
+
+/// A gap in the WAL archive. All members report the same, but the leader knows first when it is closed.
+pub fn archive_gap(facts: &Facts) -> Option<Problem> {
+    let mut names = facts.leader().into_iter().chain(facts.reports.keys());
+    let fact = names.find_map(|name| facts.report(name)?.get("archive_gap")?.as_str())?;
+    let action = format!(
+        "If the gap remains, take a new backup, and then run `gardenctl flush {} archive-gap`",
+        facts.scope
+    );
+    Some(Problem::new(fact, Some(&action)))
+}
+
+/// The commits that were found to be lost within the last day.
+pub fn lost_commits(facts: &Facts) -> Vec<Problem> {
+    const DAY_MS: i64 = 24 * 3600 * 1000;
+    let lost = facts
+        .receipts
+        .iter()
+        .filter(|receipt| receipt.state() == State::Lost);
+    let recent = lost.filter(|receipt| {
+        receipt
+            .tails
+            .iter()
+            .any(|tail| tail.recorded.millis_until(facts.now) < DAY_MS)
+    });
+    let action =
+        "`gardenctl lost` shows the tables and the saved WAL. This warning ends after a day";
+    recent
+        .map(|receipt| Problem::new(receipt.sentence().trim_end_matches('.'), Some(action)))
+        .collect()
+}
+
+/// The defects of the members that [`differences::all`] leaves out: the leader, and those that are never promoted.
+pub fn defects(facts: &Facts) -> Vec<Problem> {
+    let is_left_out = |name: &MemberName| {
+        facts.leader().is_none_or(|leader| leader == name)
+            || facts
+                .view
+                .member(name)
+                .is_some_and(|record| Tags(record.tags.clone()).nofailover())
+    };
+    let profiles = facts.profiles.iter().filter(|(name, _)| is_left_out(name));
+    profiles
+        .flat_map(|(name, profile)| {
+            profile
+                .defects
+                .iter()
+                .map(|text| Problem::new(text, None).of(name))
+        })
+        .collect()
+}
+
+/// Whether a member says that it cannot use etcd.
+pub fn lacks_etcd(report: &Value) -> bool {
+    let rule = report.get("rule").and_then(Value::as_str);
+    rule.is_some_and(|rule| ["failsafe", "leading-blind", "following-blind"].contains(&rule))
 }
 
 /// The problems that can be detected without the member's `GET /garden` response: its agent is
@@ -270,6 +361,10 @@ pub fn no_report(scope: &str, name: &MemberName, why: &NoReport) -> Problem {
 /// The last decision of a member, if it needs an operator.
 fn last_decision(facts: &Facts, name: &MemberName, report: &Value) -> Option<Problem> {
     let rule = report.get("rule").and_then(Value::as_str)?;
+    // An outage of etcd is one problem, not one for each member.
+    if facts.etcd == EtcdState::Unavailable && lacks_etcd(report) && report.get("cause").is_none() {
+        return None;
+    }
     let (reason, action) = decision(&facts.scope, name, report)?;
     let of_pause = PAUSED.contains(&rule) && report.get("cause").is_none();
     if let Some(action) = action.filter(|_| !of_pause) {

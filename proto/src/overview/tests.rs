@@ -51,7 +51,7 @@ fn the_verdict_the_forecast_and_the_severity_agree() {
         (json!({"config": local, "sync": only_c}), yes, Ok, "the last ones may be lost."),
         (json!({"config": on}), yes, Ok, "the last ones may be lost."),
         (json!({"members/a": {"timeline": 3}}), yes, Warning, "but without the commits of timeline 3."),
-        (json!({"config": {"standby_cluster": {"host": "x"}}}), yes, Ok, "a leads this standby cluster. If it is lost, b or c takes over in about 30 s."),
+        (json!({"config": {"standby_cluster": {"host": "x"}}, "members/a": {"replication_state": "streaming"}}), yes, Ok, "a leads this standby cluster. If it is lost, b or c takes over in about 30 s."),
         (json!({"members/b": silent}), yes, Warning, "If it is lost, c takes over"),
         (json!({"config": on, "sync": only_c, "members/c": silent}), no, Critical, "no member can take over. Repair a standby."),
         (json!({"config": quorum, "sync": both, "members/c": silent}), no, Critical, "no member can take over"),
@@ -61,12 +61,18 @@ fn the_verdict_the_forecast_and_the_severity_agree() {
         (json!({"members/b": null, "members/c": null}), no, Ok, "because there is no standby."),
         (json!({"members/b": null, "status": {"retain_slots": ["b"]}}), yes, Warning, "c takes over"),
         (json!({"config": {"pause": true}}), no, Warning, "a leads. No member can take over, because the cluster is paused."),
+        (json!({"members/a": {"state": "stopping"}, "failover": {"leader": "a", "member": "b"}}), yes, Warning, "Switching over to b. Writes pause"),
+        (json!({"members/a": silent, "failover": {"leader": "a", "member": "b"}}), yes, Critical, "is not working"),
+        (json!({"config": {"standby_cluster": {"host": "x"}}}), yes, Critical, "a leads this standby cluster"),
+        (json!({"leader": null, "members/b": null, "members/c": null, "members/a": {"role": "replica", "xlog_location": 1}, "sync": {"leader": "a"}}), no, Critical, "The last leader runs"),
         (json!({"record": "nonsense"}), no, Critical, "because /record in etcd cannot be read"),
         (json!({"members/a": silent}), yes, Critical, "a is the leader, but is not working. b or c takes over within about 30 s, unless a recovers first."),
         (json!({"members/a": {"state": "stopped"}}), yes, Critical, "It keeps the lock while its agent runs"),
         (json!({"leader": null, "members/a": null}), yes, Critical, "The cluster has no leader. b or c can take over"),
         (json!({"leader": null, "members/a": null, "members/c": null, "config": on, "sync": only_c}), no, Critical,
             "Start a or c again. If that is impossible, run `gardenctl failover demo --candidate b`"),
+        (json!({"leader": null, "members/a": null, "members/c": null, "config": {"synchronous_mode": "quorum"},
+            "sync": {"leader": "a", "sync_standby": "b,c", "quorum": 1}}), no, Critical, "Start a or c again."),
         (json!({"leader": null, "members/a": null, "initialize": null}), no, Critical, "Only the last leader resumes by itself"),
     ];
     for (changes, ready, severity, text) in table {
@@ -222,4 +228,50 @@ fn the_forecast_is_unknown_if_other_members_may_reach_etcd() {
 fn a_state_of_postgres_reads_as_a_predicate() {
     assert_eq!(forecast::is("creating replica"), "is being cloned");
     assert_eq!(forecast::is("stopped"), "is stopped");
+}
+
+#[test]
+fn a_dead_member_has_a_row_and_counts_against_the_quorum_of_etcd() {
+    let facts = cluster(&json!({"members/b": null, "status": {"retain_slots": ["b"]}}));
+    let found = Overview::of(&Facts {
+        etcd_needs_leader: true,
+        ..facts
+    });
+    let row = found.tree.last().unwrap();
+    assert_eq!((row.name.as_str(), row.severity), ("b", Severity::Critical));
+    assert_eq!(found.forecast, Forecast::None(Blocker::EtcdQuorum));
+}
+
+#[test]
+fn only_a_certificate_name_that_applications_may_use_is_missed() {
+    let mut facts = cluster(&json!({}));
+    for (name, names) in [
+        ("a", json!(["a.test", "host1", "db.test"])),
+        ("b", json!(["b.test", "db.test"])),
+        ("c", json!(["c.test"])),
+    ] {
+        facts.profiles.insert(
+            name.into(),
+            serde_json::from_value(json!({"certificate_names": names})).unwrap(),
+        );
+    }
+    let [found] = <[_; 1]>::try_from(differences::all(&facts)).unwrap();
+    assert!(
+        found
+            .text
+            .starts_with("if c led, clients that verify db.test would"),
+        "{found:?}"
+    );
+}
+
+#[test]
+fn a_planned_change_that_is_stuck_is_critical() {
+    let mut facts = cluster(&json!({"members/a": {"state": "restarting"}}));
+    for (seconds, severity) in [(1, Severity::Warning), (60, Severity::Critical)] {
+        facts.reports.insert(
+            "a".into(),
+            Ok(json!({"job": "restart", "rule_seconds": seconds})),
+        );
+        assert_eq!(Overview::of(&facts).severity, severity);
+    }
 }

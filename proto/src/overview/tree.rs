@@ -10,7 +10,7 @@ use crate::rest::cluster::member_role;
 use serde_json::Value;
 
 /// The role of a member in replication.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
     /// The member holds the leader lock.
     Leader,
@@ -21,6 +21,7 @@ pub enum Role {
     /// This standby counts in quorum commits.
     Quorum,
     /// No commit waits for this standby.
+    #[default]
     Replica,
 }
 
@@ -48,7 +49,7 @@ impl Role {
 }
 
 /// One member.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Node {
     /// The member's name.
     pub name: MemberName,
@@ -104,7 +105,18 @@ pub(super) fn of(facts: &Facts, problems: &[Problem]) -> Vec<Node> {
         row.depth = row.depth.saturating_sub(rootless);
         Some(node(facts, row, record, problems))
     };
-    rows.into_iter().filter_map(node).collect()
+    let gone = |name| Node {
+        name,
+        depth: 1 - rootless,
+        state: String::from("down"),
+        severity: Severity::Critical,
+        place: String::from("has no key in etcd: its agent or its machine is down"),
+        ..Node::default()
+    };
+    rows.into_iter()
+        .filter_map(node)
+        .chain(facts.missing().into_iter().map(gone))
+        .collect()
 }
 
 fn node(facts: &Facts, row: MemberRow, record: &MemberRecord, problems: &[Problem]) -> Node {
@@ -177,7 +189,7 @@ pub fn place(facts: &Facts, name: &MemberName, record: &MemberRecord) -> String 
         Some(source) => format!("does not stream from {source}"),
         None => String::from("has no leader to follow"),
     };
-    if facts.etcd != EtcdState::Available {
+    if facts.etcd != EtcdState::Available || facts.etcd_needs_leader {
         return role;
     }
     if let Some(why) = forecast::obstacle(facts, name, record) {

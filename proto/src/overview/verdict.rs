@@ -3,7 +3,7 @@
 use super::forecast::{self, Blocker, Forecast, Loss};
 use super::{Facts, Severity};
 use crate::config::Tags;
-use crate::dcs::{MemberRecord, Trouble};
+use crate::dcs::{Initialize, MemberRecord, Trouble};
 use crate::ids::MemberName;
 use crate::rest::cluster::is_promoting;
 use crate::rest::live::SILENT;
@@ -97,6 +97,9 @@ pub fn no_candidate(facts: &Facts) -> &'static str {
             "no member can take over. Every standby has the tag nofailover, or failover_priority 0: remove that tag \
              from one standby, and reload its agent"
         }
+        false if facts.etcd == super::EtcdState::Unavailable => {
+            "no member can take over. Restore etcd"
+        }
         false => "no member can take over. Repair a standby",
     }
 }
@@ -127,10 +130,13 @@ fn blocked(facts: &Facts, blocker: Blocker) -> String {
 fn remedy(facts: &Facts, blocker: Blocker) -> String {
     match blocker {
         Blocker::EtcdUnavailable => String::from("Restore etcd; PostgreSQL needs no action"),
+        Blocker::EtcdQuorum => {
+            String::from("Start the etcd servers that are down, or add servers on other machines")
+        }
         Blocker::EtcdFull => String::from("`gardenctl doctor` shows how to free space"),
         Blocker::RecordUnreadable => String::from("Correct or delete the key"),
         Blocker::Paused if facts.leader().is_none() => format!(
-            "Make sure that PostgreSQL of the last leader is down, then run `gardenctl resume {}`",
+            "Make sure that PostgreSQL of the last leader is down, then run `gardenctl resume {} --old-primary-is-down`",
             facts.scope
         ),
         Blocker::Paused => format!("`gardenctl resume {}` ends the pause", facts.scope),
@@ -142,6 +148,11 @@ fn remedy(facts: &Facts, blocker: Blocker) -> String {
                 by_hand.unwrap_or_default()
             )
         }
+        Blocker::NoStandby | Blocker::NoCandidate
+            if matches!(facts.view.initialize, Some(Initialize::Bootstrapping(_))) =>
+        {
+            String::from("Wait until the cluster has been created")
+        }
         Blocker::NoStandby | Blocker::NoCandidate => {
             let running = facts.standbys().filter(|(_, record)| record.is_running());
             let best = most_advanced(facts, running.map(|(name, _)| name).collect());
@@ -149,11 +160,13 @@ fn remedy(facts: &Facts, blocker: Blocker) -> String {
                 let command = by_hand(facts, best);
                 format!(". If that is impossible, run {command}; the last commits may be lost")
             });
-            format!(
-                "Start {} again{}",
-                with_all_commits(facts),
-                by_hand.unwrap_or_default()
-            )
+            match with_all_commits(facts) {
+                Some(names) => format!("Start {names} again{}", by_hand.unwrap_or_default()),
+                None => String::from(
+                    "The last leader runs, but is not elected, as after a restore of its data. Choose the member whose \
+                     data you want with `gardenctl failover --candidate NAME`; what only others have is lost",
+                ),
+            }
         }
     }
 }
@@ -217,7 +230,9 @@ fn impossible(facts: &Facts, forecast: &Forecast) -> Option<String> {
     };
     let fact = match blocker {
         Blocker::EtcdUnavailable => String::from("impossible, because etcd does not answer"),
-        Blocker::EtcdFull | Blocker::RecordUnreadable => format!("impossible, because {blocker}"),
+        Blocker::EtcdQuorum | Blocker::EtcdFull | Blocker::RecordUnreadable => {
+            format!("impossible, because {blocker}")
+        }
         Blocker::Paused => format!("switched off, because {blocker}"),
         Blocker::Forgotten | Blocker::NoStandby | Blocker::NoCandidate => return None,
     };
@@ -283,17 +298,23 @@ fn most_advanced<'f>(facts: &Facts, names: Vec<&'f MemberName>) -> Option<&'f Me
     })
 }
 
-/// Names the members that may have all acknowledged commits: the last leader and its synchronous
-/// standbys.
-fn with_all_commits(facts: &Facts) -> String {
+/// Names the members that may have all acknowledged commits: the last leader and those of its synchronous
+/// standbys that do not run. `None` if all of them run.
+fn with_all_commits(facts: &Facts) -> Option<String> {
     let sync = &facts.view.sync;
     let owner = facts.view.record.as_ref().map(|entry| &entry.record.owner);
     let leader = sync.leader.as_ref().or(owner);
     let mut names: Vec<&str> = leader.into_iter().map(MemberName::as_str).collect();
+    let runs = |name: &str| {
+        facts
+            .standbys()
+            .any(|(member, record)| member.same_standby(name) && record.is_running())
+    };
     names.extend(sync.standbys.iter().map(String::as_str));
+    names.retain(|name| !runs(name));
     match names.as_slice() {
-        [] => String::from("the last leader"),
-        names => names.join(" or "),
+        [] => leader.is_none().then(|| String::from("the last leader")),
+        names => Some(names.join(" or ")),
     }
 }
 

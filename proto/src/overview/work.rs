@@ -54,6 +54,13 @@ pub(super) fn all(facts: &Facts) -> Vec<Work> {
             let job = work(WorkKind::Job, name, text);
             all.push(Work { progress, ..job });
         }
+        if let Some(text) = report.and_then(|report| report.get("preparation")?.as_str()) {
+            all.push(work(
+                WorkKind::Job,
+                name,
+                format!("preparing to stop: {text}"),
+            ));
+        }
         let restart = record.scheduled_restart.as_ref();
         if let Some(at) = restart.and_then(|restart| restart.get("schedule")?.as_str()) {
             let text = format!("restart scheduled at {at}");

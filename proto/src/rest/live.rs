@@ -32,6 +32,8 @@ pub struct Heard {
     pub cannot_fence: BTreeSet<MemberName>,
     /// Those of `cannot_fence` whose guardian is the cause.
     pub guardian_unfit: BTreeSet<MemberName>,
+    /// Standbys that still replay their local WAL, and so report too low a position.
+    pub replaying: BTreeSet<MemberName>,
     /// The original WAL position from `/status`, if [`refresh`] has replaced it in the view with
     /// the leader's live position.
     pub stored_optime: Option<Lsn>,
@@ -60,6 +62,12 @@ pub fn refresh(view: &mut ClusterView, answers: &BTreeMap<MemberName, Answer>) -
         match answer {
             Answer::Status(status) => {
                 read(&mut entry.record, status);
+                if status
+                    .get("xlog")
+                    .is_some_and(|xlog| xlog.get("lower_bound").is_some())
+                {
+                    heard.replaying.insert(name.clone());
+                }
                 if status.get("guardian_unfit") == Some(&Value::Bool(true)) {
                     heard.guardian_unfit.insert(name.clone());
                 }

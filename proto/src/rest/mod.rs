@@ -6,6 +6,7 @@
 //! [`handover`]). The server in the agent does only the I/O.
 
 pub mod cluster;
+pub mod confirmation;
 pub mod failovers;
 #[cfg(test)]
 pub(crate) mod fixture;
@@ -14,8 +15,10 @@ pub mod health;
 pub mod json;
 pub mod live;
 pub mod preflight;
+pub mod profile;
 mod query;
 pub mod records;
+pub mod replay;
 pub mod requests;
 pub mod size;
 pub mod stamp;
@@ -31,7 +34,7 @@ use crate::config::Settings;
 use crate::core::decision::LeaseGoal;
 use crate::core::judge::sync;
 use crate::core::reason::Cause;
-use crate::core::seen::{LocalPostgres, OperatorRequests, Refusal, Sql};
+use crate::core::seen::{LocalPostgres, OperatorRequests, Preparation, Refusal, Sql};
 use crate::dcs::view::ClusterView;
 use crate::dcs::{PgRole, PgState, Trouble};
 use crate::ids::{Epoch, SystemId};
@@ -84,6 +87,9 @@ pub struct Published {
     pub guardian_unfit: bool,
     /// The highest epoch (leadership number) that this member knows.
     pub epoch: Epoch,
+    /// This member remembers a later state of the cluster than etcd shows.
+    #[serde(default)]
+    pub etcd_outdated: bool,
     /// The pending requests of operators.
     pub wishes: OperatorRequests,
     /// The name of the running operation on PostgreSQL, as the REST API shows it.
@@ -118,6 +124,15 @@ pub struct Published {
     /// WAL files wait because archiving fails or hangs.
     #[serde(default)]
     pub archiving_failed: bool,
+    /// The work before a planned stop of this primary.
+    #[serde(default)]
+    pub preparation: Option<Box<Preparation>>,
+    /// How fast this standby replays its backlog.
+    #[serde(default)]
+    pub replay: replay::Replay,
+    /// Since when commits on this primary have waited for standbys.
+    #[serde(default)]
+    pub unconfirmed: confirmation::Unconfirmed,
 }
 
 impl Published {
@@ -146,6 +161,7 @@ impl Published {
             watchdog_failed: false,
             guardian_unfit: false,
             epoch: Epoch::default(),
+            etcd_outdated: false,
             wishes: OperatorRequests::default(),
             job: None,
             refused: None,
@@ -153,6 +169,9 @@ impl Published {
             next_run: at,
             failovers: failovers::Failovers::default(),
             archiving_failed: false,
+            preparation: None,
+            replay: replay::Replay::default(),
+            unconfirmed: confirmation::Unconfirmed::default(),
             rule: String::new(),
             reason: String::new(),
             cause: None,

@@ -24,6 +24,10 @@ pub enum Topic {
     Socket,
     /// A password that was copied from an example configuration.
     Password,
+    /// A setting that has no effect, or defeats a guarantee.
+    Setting,
+    /// A check that could not be made.
+    Unchecked,
     /// A topic that only a newer agent version knows.
     #[serde(other)]
     Other,

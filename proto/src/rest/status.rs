@@ -96,6 +96,9 @@ fn put_positions(doc: &mut Map<String, Value>, sample: &SqlSample, duty: Option<
         doc.insert("server_version".into(), json!(sample.server_version));
     }
     doc.insert("xlog".into(), xlog(sample));
+    if sample.locked_out {
+        doc.insert("locked_out".into(), json!(true));
+    }
     if let Some(duty) = duty {
         doc.insert(duty.into(), json!(true));
     }

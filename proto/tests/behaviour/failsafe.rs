@@ -145,6 +145,7 @@ fn alone(mode: Value, challenge: Option<u64>, silent: u64) -> Fixture {
                 length: Duration::from_secs(8),
                 modified: Revision(5),
                 seq: 3,
+                unvouched: false,
             });
         })
 }

@@ -202,6 +202,27 @@ impl Fixture {
         self
     }
 
+    /// A second later, in which all tasks of this decision have succeeded at once.
+    pub fn after_tasks(mut self) -> Self {
+        let (decision, memory) = self.decide();
+        for task in decision.actions.iter().filter_map(Action::task) {
+            self.o.outcomes.insert(
+                task,
+                Outcome {
+                    at: self.o.now,
+                    result: TaskResult::Done,
+                },
+            );
+        }
+        self.m = memory;
+        self.o.now = self.o.now + Duration::from_secs(1);
+        self.o.dcs.confirmed_at = self.o.now;
+        for answer in self.o.peers.values_mut() {
+            answer.asked_at = self.o.now;
+        }
+        self
+    }
+
     /// PostgreSQL is not running.
     pub fn down(self) -> Self {
         self.with(|scene| {

@@ -195,6 +195,7 @@ fn a_standby_leader_hands_over_without_an_end_of_wal() {
         .key("failover", Some(r#"{"leader":"node1","member":"node2"}"#))
         .with(|scene| {
             scene.m.handover = Some(Handover {
+                may_choose_again: false,
                 request: Revision(5),
                 switchover: true,
                 candidate: Some("node2".into()),
@@ -206,6 +207,7 @@ fn a_standby_leader_hands_over_without_an_end_of_wal() {
                 recovering: false,
                 given_up: false,
                 killed: false,
+                backlog: None,
             });
         });
     let (decision, memory) = stopped.decide();

@@ -39,8 +39,8 @@ fn a_member_that_lags_is_refused_before_anything_is_stopped() {
         let why = memory.leader_request.refused.expect("a reason").why;
         assert!(why.contains("node2 is 12 MB behind"), "{why}");
         // Under heavy writes, both the published position and node2's reported position are outdated.
-        let (rule, _) = wrote(request, 12 * MB, 12 * MB).job();
-        assert_eq!(rule, "handover-stop");
+        let (decision, memory) = wrote(request, 12 * MB, 12 * MB).decide();
+        assert!(decision.reason.rule() == "handover-stop" || memory.preparation.is_some());
     }
 }
 
@@ -62,9 +62,13 @@ fn the_candidate_stays_configured_as_a_standby_until_it_has_the_lock() {
 fn in_a_switchover_other_standbys_drop_their_upstream_when_the_stream_ends() {
     let record = json!({"v": 1, "owner": "node1", "epoch": 3, "state": "held", "seq": 3, "session": "other",
         "members": ["node1", "node2", "node3"], "l_ms": 5000, "w_ms": 5600});
-    let job = |request: Option<&str>, streams: bool, source: Upstream| {
+    let job_while = |state: &str, request: Option<&str>, streams: bool, source: Upstream| {
         let scene = scene("node2", json!({"synchronous_mode": "quorum"}), json!({}))
             .key("record", Some(&record.to_string()))
+            .key(
+                "members/node1",
+                Some(&member("node1", "primary").1.replace("running", state)),
+            )
             .key("failover", request)
             .with(|scene| {
                 scene.o.postgres.conf.get_or_insert_default().upstream = source;
@@ -75,6 +79,12 @@ fn in_a_switchover_other_standbys_drop_their_upstream_when_the_stream_ends() {
         scene.job().1
     };
     let other = Some(r#"{"leader": "node1", "member": "node3"}"#);
+    assert_eq!(
+        job_while("running", other, false, follows("node1")),
+        None,
+        "the leader only prepares"
+    );
+    let job = |request, streams, source| job_while("stopping", request, streams, source);
     let us = Some(r#"{"leader": "node1", "member": "node2"}"#);
     let follow = Upstream::None;
     let lets_go = Some(Job::Follow { follow });
@@ -124,4 +134,18 @@ fn a_failover_request_aborts_a_stalled_promotion() {
     assert_eq!(decision.reason.rule(), "job-running");
     let why = memory.leader_request.refused.expect("a reason").why;
     assert!(why.contains("node2 does not answer"), "{why}");
+}
+
+#[test]
+fn only_a_switchover_waits_for_as_long_as_the_lag_shrinks() {
+    for (request, rule) in [
+        (SWITCHOVER, "handover-prepare"),
+        (FAILOVER, "handover-refused"),
+    ] {
+        let memory = wrote(request, 12 * MB, 0).decide().1;
+        let (decision, memory) =
+            later(wrote(request, 12 * MB, MB), memory, Duration::from_secs(12)).decide();
+        assert_eq!(decision.reason.rule(), rule);
+        assert_eq!(memory.leader_request.refused.is_some(), request == FAILOVER);
+    }
 }

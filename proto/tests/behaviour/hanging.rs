@@ -104,6 +104,7 @@ fn a_killed_leader_removes_the_request_only_together_with_the_lock() {
             .status = None;
         scene.m.leader_request.seen = Some((Revision(5), NOW - Duration::from_secs(30)));
         scene.m.handover = Some(Handover {
+            may_choose_again: false,
             request: Revision(5),
             switchover: false,
             candidate: Some("node2".into()),
@@ -115,6 +116,7 @@ fn a_killed_leader_removes_the_request_only_together_with_the_lock() {
             recovering: false,
             given_up: false,
             killed: true,
+            backlog: None,
         });
     });
     let actions = killed.decide().0.actions;

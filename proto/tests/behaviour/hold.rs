@@ -19,7 +19,7 @@ fn resumes(scene: &Fixture) -> bool {
 
 #[test]
 fn a_switchover_waits_for_the_hold_and_a_failover_does_not() {
-    let rule = |request, dynamic| asked(request, dynamic).job().0;
+    let rule = |request, dynamic| asked(request, dynamic).after_tasks().after_tasks().job().0;
     assert_eq!(rule(SWITCHOVER, poolers()), "handover-prepare");
     assert_eq!(rule(FAILOVER, poolers()), "handover-stop");
     assert_eq!(rule(SWITCHOVER, json!({})), "handover-stop");
@@ -66,7 +66,7 @@ fn a_member_whose_pause_came_late_resumes_although_the_hold_is_over() {
 /// The leader has started the checkpoint that precedes pausing the poolers. It still runs 3 s later.
 fn in_checkpoint(scene: Fixture) -> Fixture {
     let memory = scene.decide().1;
-    assert!(memory.hold.attempt.is_some(), "{memory:?}");
+    assert!(memory.preparation.is_some(), "{memory:?}");
     scene.with(|scene| {
         scene.m = memory;
         scene.o.now = NOW + Duration::from_secs(3);
@@ -106,6 +106,7 @@ fn the_candidate_is_asked_again_after_the_checkpoint() {
     for alive in [true, false] {
         let answered = over.clone().with(|scene| {
             scene.m = over.decide().1;
+            scene.o.now = scene.o.now + Duration::from_millis(1);
             for answer in scene.o.peers.values_mut() {
                 answer.asked_at = scene.o.now;
                 answer.status = answer.status.take().filter(|_| alive);
@@ -128,7 +129,10 @@ fn synchronous_standbys_are_managed_during_the_checkpoint() {
     assert_eq!(decision.reason.rule(), "handover-prepare");
     assert_ne!(idle.sync, Memory::default().sync);
     assert_eq!(memory.sync, idle.sync);
-    let dropped = waits.key("sync", Some(r#"{"leader":"node1","sync_standby":"node3"}"#));
+    let mut dropped = waits.key("sync", Some(r#"{"leader":"node1","sync_standby":"node3"}"#));
+    dropped.o.in_flight.clear();
+    let dropped = dropped.after_tasks();
+    assert_eq!(dropped.job().0, "handover-refused");
     assert_eq!(dropped.decide().1.hold.attempt, None);
     assert_eq!(dropped.job().1, None);
 }
@@ -147,4 +151,32 @@ fn a_failover_request_ends_the_wait_of_an_agent_that_stops() {
     assert_eq!(waits.job().1, None);
     let (_, job) = waits.key("failover", Some(FAILOVER)).job();
     assert!(matches!(job, Some(Job::Stop { .. })), "{job:?}");
+}
+
+/// The postmaster rejects sessions before its recovery begins. A handover would lose asynchronous commits.
+#[test]
+fn a_crash_during_the_preparation_ends_a_switchover_and_a_restart() {
+    let switches = asked(SWITCHOVER, json!({}));
+    for scene in [
+        switches.clone().key("failover", None).with(restart_wish),
+        switches,
+    ] {
+        let crashed = in_checkpoint(scene).with(|scene| scene.o.postgres.sql = Sql::Rejecting);
+        assert_eq!(crashed.job().1, None);
+        let actions = format!("{:?}", crashed.decide().0.actions);
+        assert!(
+            actions.contains("has failed during the preparation"),
+            "{actions}"
+        );
+    }
+}
+
+#[test]
+fn asynchronous_commits_end_before_a_stopping_agent_may_be_killed() {
+    let leader = asked(SWITCHOVER, json!({})).key("failover", None);
+    let waits = in_checkpoint(leader.with(|scene| scene.o.wishes.shutdown = true));
+    let late = waits.after_tasks().after_tasks();
+    assert_eq!(late.job().0, "shutdown-stop");
+    let awaited = late.with(|scene| scene.o.wishes.urgency = Urgency::Awaited);
+    assert_eq!(awaited.job().0, "shutdown-prepare");
 }

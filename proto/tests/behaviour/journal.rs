@@ -31,7 +31,9 @@ const WRITTEN: &str = r#"{
     "member_written": 65, "status_written": 66, "slots_done": 67, "retained": {"tenure": 68, "seen": {"b": 69}},
     "slot_history": {"cdc": {"managed": true, "unused": [83, 84], "warned_unknown": true, "warned_unused": true}},
     "logged_garbled": {"record": 70}, "failsafe_members": {"b": "http://b"}, "time_forgotten": 71, "arm_ordered": 72,
-    "unlocked_since": 85, "compared_with": ["b", 86], "checkpoint_needed": [87, 88]
+    "unlocked_since": 85, "compared_with": ["b", 86], "checkpoint_needed": [87, 88],
+    "stream": {"position": 89, "moved_at": 90}, "contact_at": 91, "request_read_at": 92,
+    "commits_locally": true, "open_at": 93, "leader_failed_at": 94
 }"#;
 
 fn object(text: &str) -> Map<String, Value> {
@@ -101,4 +103,14 @@ fn decision_inputs_from_the_released_version_are_read_completely() {
         read += 1;
     }
     assert!(read > 20, "{read}");
+}
+
+#[test]
+fn every_decision_of_a_released_version_has_a_name_that_is_still_known() {
+    for name in include_str!("released_reasons.txt").split_whitespace() {
+        // Without its fields, a known decision may fail for another reason.
+        if let Err(error) = serde_json::from_value::<proto::core::Reason>(name.into()) {
+            assert!(!error.to_string().starts_with("unknown variant"), "{name}");
+        }
+    }
 }

@@ -46,6 +46,7 @@ fn cut_off(me: &str, more: Value, ends: [u64; 2], tags: [Value; 2]) -> Fixture {
             wal_epoch: EPOCH,
             timeline: Timeline(1),
             lsn: Lsn(end),
+            backlog: 0,
         };
         let (key, member) = ours(name, tags);
         scene = scene

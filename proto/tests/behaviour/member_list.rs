@@ -363,6 +363,7 @@ fn while_a_listed_member_is_absent_the_record_is_still_rewritten_and_the_lease_i
                 length: Duration::from_secs(5),
                 modified: Revision(5),
                 seq: 3,
+                unvouched: false,
             });
         });
         match leader.decide().0.standing.goal {

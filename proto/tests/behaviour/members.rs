@@ -45,6 +45,19 @@ fn a_member_with_an_unusable_required_watchdog_is_no_candidate() {
     assert_eq!(free.job().0, "race-not-allowed");
 }
 
+#[test]
+fn a_standby_that_rejects_its_agent_is_no_candidate() {
+    let reason = |locked_out: bool| {
+        let mut free = scene("node2", json!({}), json!({})).key("leader", None);
+        if let Sql::Sample(sample) = &mut free.o.postgres.sql {
+            (sample.closed, sample.locked_out) = (true, locked_out);
+        }
+        free.job().0
+    };
+    assert_eq!(reason(true), "race-not-allowed");
+    assert_ne!(reason(false), "race-not-allowed");
+}
+
 /// The conditions are evaluated at the scheduled time.
 #[test]
 fn a_scheduled_restart_keeps_its_conditions() {
@@ -214,6 +227,7 @@ fn a_leader_without_a_key_of_its_own_goes_on_leading_by_the_record() {
                 length: Duration::from_millis(2500),
                 modified: Revision(5),
                 seq: 7,
+                unvouched: false,
             });
         });
         let switches = |action: &Action| match action {

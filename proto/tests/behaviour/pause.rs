@@ -167,6 +167,7 @@ fn stopped_to_hand_over(dynamic: Value, position: u64) -> Fixture {
                 },
             );
             scene.m.handover = Some(Handover {
+                may_choose_again: false,
                 request: Revision(5),
                 switchover: true,
                 candidate: Some("node2".into()),
@@ -178,6 +179,7 @@ fn stopped_to_hand_over(dynamic: Value, position: u64) -> Fixture {
                 recovering: false,
                 given_up: false,
                 killed: false,
+                backlog: None,
             });
         })
 }
@@ -324,6 +326,7 @@ fn stranger(dynamic: Value) -> Fixture {
                 length: Duration::from_millis(2500),
                 modified: Revision(5),
                 seq: 7,
+                unvouched: false,
             });
         })
 }
@@ -426,8 +429,9 @@ fn the_candidate_of_a_switchover_in_pause_is_compared_too() {
     let switchover = r#"{"leader":"node1","member":"node2"}"#;
     assert_eq!(named(switchover, 100), "race-claim");
     assert_eq!(named(switchover, 200), "race-not-best");
-    // A manual failover skips the comparison: the operator accepts the loss.
-    assert_eq!(named(r#"{"member":"node2"}"#, 200), "race-candidate");
+    let failover = r#"{"member":"node2"}"#;
+    assert_eq!(named(failover, 100), "race-claim");
+    assert_eq!(named(failover, 200), "race-not-best");
 }
 
 /// A stalled agent may learn of a past pause while it shuts down. Exiting then would leave a primary without a deadline
@@ -492,4 +496,29 @@ fn a_silent_primary_that_cannot_see_etcd_after_a_pause_is_stopped() {
     let stays = ("following-blind".to_owned(), None);
     assert_eq!(silent(paused(), PgRole::Primary).job(), stays);
     assert_eq!(silent(json!({}), PgRole::Replica).job(), stays);
+}
+
+#[test]
+fn a_primary_that_has_missed_its_successor_does_not_take_the_lock_in_pause() {
+    let record = json!({"v": 1, "owner": "node2", "epoch": 3, "state": "released", "seq": 3, "session": "other",
+        "members": ["node1", "node2", "node3"], "l_ms": 5000, "w_ms": 5600});
+    for (last, claims) in [("node1", false), ("node2", true)] {
+        let scene = crate::requests::asked("{}", paused())
+            .key("leader", None)
+            .key("record", Some(&record.to_string()))
+            .key(
+                "history",
+                Some(r#"[[1, 50, "no recovery target specified"]]"#),
+            )
+            .with(|scene| {
+                scene.m.last_locked = Some(
+                    LastLocked {
+                        leader: Some(last.into()),
+                        ..LastLocked::default()
+                    }
+                    .into(),
+                )
+            });
+        assert_eq!(scene.job().0 != "paused-free", claims, "{last}");
+    }
 }

@@ -279,6 +279,7 @@ fn archiving(why: StopReason, position: u64) -> Fixture {
             }
         }
         scene.m.handover = Some(Handover {
+            may_choose_again: false,
             request: Revision(5),
             switchover: true,
             candidate: Some("node2".into()),
@@ -290,6 +291,7 @@ fn archiving(why: StopReason, position: u64) -> Fixture {
             recovering: false,
             given_up: false,
             killed: false,
+            backlog: None,
         });
     })
 }
@@ -389,7 +391,7 @@ fn without_a_successor_the_leader_terminates_its_archiver_and_restarts() {
 fn primary_stop_timeout_bounds_the_stop_of_an_agent() {
     for (seconds, limit) in [(0, None), (20, Some(Duration::from_secs(20)))] {
         let told = scene("node1", json!({"primary_stop_timeout": seconds}), json!({}))
-            .with(|scene| scene.o.wishes.shutdown = true);
+            .with(|scene| (scene.o.wishes.shutdown, scene.o.wishes.urgency) = (true, Urgency::Now));
         let Some(Job::Stop { timeout, .. }) = told.job().1 else {
             panic!("no stop");
         };

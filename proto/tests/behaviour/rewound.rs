@@ -121,3 +121,19 @@ fn a_rewound_member_releases_a_lock_that_a_restore_of_etcd_has_returned() {
     let leader = leader.with(|scene| scene.remember("rewind", RewindState::Done));
     assert_eq!(leader.job(), ("release-start".into(), None));
 }
+
+#[test]
+fn a_receiver_that_waits_at_the_end_of_a_timeline_does_not_block_the_comparison() {
+    let standby = scene("node2", json!({}), json!({})).with(|scene| {
+        scene.o.postgres.conf.get_or_insert_default().upstream = Upstream::None;
+        let Sql::Sample(sample) = &mut scene.o.postgres.sql else {
+            panic!("no sample")
+        };
+        sample.receiver.get_or_insert_default().status = "waiting".into();
+    });
+    let actions = standby.decide().0.actions;
+    assert!(
+        actions.contains(&Action::EndReceiver(Duration::ZERO)),
+        "{actions:?}"
+    );
+}

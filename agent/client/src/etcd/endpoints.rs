@@ -232,7 +232,13 @@ impl Endpoints {
         let one = async || {
             let client = self.client(url).await?;
             let token = login.ready(url, &client).await?;
+            let untried = login.seems_needless();
             let answer = request(client).await.map_err(|err| classify(&err));
+            let answer = answer.map_err(|fault| match fault {
+                // Once authentication is on, a request without a token runs as the client certificate's common name.
+                Fault::Denied(why) if untried => Fault::Login(why),
+                fault => fault,
+            });
             if matches!(answer, Err(Fault::Login(_))) {
                 login.expired(token);
             }

@@ -170,6 +170,11 @@ impl Login {
         }
     }
 
+    /// Whether a user is configured, and authentication was off in etcd at the last login.
+    pub fn seems_needless(&self) -> bool {
+        matches!(self.state.borrow().token, Token::Needless)
+    }
+
     /// Whether a login at this server has not been answered yet.
     pub fn is_pending(&self, url: &Arc<str>) -> bool {
         let state = self.state.borrow();

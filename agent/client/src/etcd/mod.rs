@@ -7,6 +7,7 @@ pub mod endpoints;
 pub mod error;
 pub mod failures;
 pub mod login;
+mod majority;
 pub mod old_store;
 pub mod srv;
 pub mod store;

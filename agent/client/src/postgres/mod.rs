@@ -47,6 +47,15 @@ pub enum ConnectError {
 }
 
 impl ConnectError {
+    /// The message of a system error or an internal error (SQLSTATE classes 58 and XX). Neither credentials nor load
+    /// cause these errors.
+    pub fn server_fault(&self) -> Option<&str> {
+        let Self::Other(text) = self else { return None };
+        // `session::classify` appends the SQLSTATE.
+        let (_, code) = text.strip_suffix(')')?.rsplit_once('(')?;
+        (code.len() == 5 && matches!(code.get(..2), Some("58" | "XX"))).then_some(text)
+    }
+
     /// The cause of the error if it needs action from an operator; otherwise `None`.
     pub fn cause(&self) -> Option<Cause> {
         match self {

@@ -26,6 +26,15 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 /// `statement_timeout` of our sessions in milliseconds; also guards against waiting for a lock.
 const STATEMENT_TIMEOUT_MS: u32 = 2000;
 
+/// Overrides defaults that are meant for applications. A standby refuses every query of a serializable transaction.
+const OWN_DEFAULTS: &str = "-c default_transaction_isolation=read\\ committed -c lock_timeout=0 \
+    -c idle_in_transaction_session_timeout=0 -c exit_on_error=off";
+
+/// More such overrides for the sessions that manage a server. Without its extension, PostgreSQL keeps
+/// `pg_stat_statements.track` as a placeholder. With the extension, only superusers may set it.
+const SUPERUSER_DEFAULTS: &str = "-c role=none -c default_transaction_read_only=off -c idle_session_timeout=0 \
+    -c pg_stat_statements.track=none";
+
 /// Dead peers are noticed after `idle + interval * count` seconds.
 pub const KEEPALIVE: (u32, u32, u32) = (2, 2, 3);
 
@@ -76,6 +85,7 @@ pub async fn connect(address: &Address, session: &Session<'_>) -> Result<Client,
     };
     let first = limited(address, session, mode).await;
     match first {
+        Err(err) if err.server_fault().is_some() => Err(err),
         // Like libpq, retry without TLS if the handshake fails or `pg_hba.conf` rejects the connection.
         Err(ConnectError::Other(_) | ConnectError::Denied(..)) if mode == TlsMode::Prefer => {
             limited(address, session, TlsMode::Disable).await
@@ -308,14 +318,12 @@ impl Session<'_> {
             config.password(password);
         }
         match self.kind {
-            // Setting `pg_stat_statements.track` is harmless without the extension: PostgreSQL keeps it as a
-            // placeholder. With the extension, only superusers may set it.
             SessionKind::Superuser => config.options(format!(
-                "-c statement_timeout={STATEMENT_TIMEOUT_MS} -c pg_stat_statements.track=none"
+                "-c statement_timeout={STATEMENT_TIMEOUT_MS} {OWN_DEFAULTS} {SUPERUSER_DEFAULTS}"
             )),
-            SessionKind::Plain => {
-                config.options(format!("-c statement_timeout={STATEMENT_TIMEOUT_MS}"))
-            }
+            SessionKind::Plain => config.options(format!(
+                "-c statement_timeout={STATEMENT_TIMEOUT_MS} {OWN_DEFAULTS}"
+            )),
             SessionKind::Replication | SessionKind::Proxied => &mut config,
         };
         config.ssl_mode(match mode {

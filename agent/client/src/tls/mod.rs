@@ -21,6 +21,7 @@ mod verify;
 pub use certificate::validity;
 pub(crate) use explain::explain;
 pub use files::ClientFiles;
+pub use names::host_names;
 pub use revocation::RevocationFiles;
 
 use garden_config::secret::Secret;

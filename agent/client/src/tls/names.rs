@@ -65,6 +65,33 @@ fn common_name<'c>(certificate: &'c Certificate<'_>) -> Option<&'c str> {
     std::str::from_utf8(name.value.value()).ok()
 }
 
+/// The DNS names and addresses of a certificate, or else its common name; empty if the bytes are not a certificate.
+pub fn host_names(der: &[u8]) -> Vec<String> {
+    let Ok(certificate) = Certificate::read(der) else {
+        return Vec::new();
+    };
+    let Ok(Some((_, names))) = certificate.fields.get::<SubjectAltName>() else {
+        return common_name(&certificate)
+            .into_iter()
+            .map(str::to_lowercase)
+            .collect();
+    };
+    let text = |name: &GeneralName| match name {
+        GeneralName::DnsName(name) => Some(name.as_str().to_lowercase()),
+        GeneralName::IpAddress(bytes) => {
+            let short = <[u8; 4]>::try_from(bytes.as_bytes()).map(IpAddr::from);
+            Some(
+                short
+                    .or_else(|_| <[u8; 16]>::try_from(bytes.as_bytes()).map(IpAddr::from))
+                    .ok()?
+                    .to_string(),
+            )
+        }
+        _ => None,
+    };
+    names.0.iter().filter_map(text).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::fits;

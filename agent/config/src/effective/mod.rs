@@ -78,6 +78,7 @@ pub(super) fn build(
         postgresql: postgres::build(&section("postgresql")?, dynamic, &scope)?,
         overrides: overrides::find(local, dynamic),
         unread_rules: notes.take_unread_rules(),
+        warnings: Vec::new(),
         name,
         scope,
     };

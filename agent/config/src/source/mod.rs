@@ -118,7 +118,11 @@ impl Loader {
         let mut keys = BTreeMap::new();
         let mut changed_passwords = Vec::new();
         let mut odd_characters = Vec::new();
+        let mut shadowed = Vec::new();
         for mut layer in layers {
+            if layer.name == Source::Environment.name() {
+                shadowed = shadowed_passwords("", &doc, &layer.doc);
+            }
             odd_characters.append(&mut layer.odd_characters);
             changed_passwords.append(&mut layer.changed_passwords);
             merge::patch(&mut doc, &layer.doc);
@@ -131,10 +135,20 @@ impl Loader {
             base: self.base.clone(),
         };
         notes.extend(odd_characters.iter().cloned());
+        let warning = |key: &String| {
+            format!(
+                "the variable {} overrides another value of {key} in the file, and a reload does not change that. Restart \
+                 the agent without the variable, or remove the key from the file",
+                origins.of(key)
+            )
+        };
+        let shadowed: Vec<String> = shadowed.iter().map(warning).collect();
+        notes.extend(shadowed.iter().cloned());
         let variables = env::garden_variables(&self.environment);
         let mut local = LocalConfig::new(doc, variables, origins, notes);
         local.changed_passwords = changed_passwords;
         local.odd_characters = odd_characters;
+        local.shadowed = shadowed;
         Ok(local)
     }
 
@@ -150,6 +164,26 @@ impl Loader {
             Source::Environment => Ok(Vec::new()),
         }
     }
+}
+
+/// The dotted keys of the passwords in `file` for which `variables` has another value.
+fn shadowed_passwords(
+    section: &str,
+    file: &Map<String, Value>,
+    variables: &Map<String, Value>,
+) -> Vec<String> {
+    let below = |(key, value): (&String, &Value)| match (file.get(key), value) {
+        (Some(Value::Object(file)), Value::Object(variables)) => {
+            shadowed_passwords(&format!("{section}{key}."), file, variables)
+        }
+        (Some(old), new)
+            if key == "password" && crate::value::truthy(old) && !merge::same(old, new) =>
+        {
+            vec![format!("{section}{key}")]
+        }
+        _ => Vec::new(),
+    };
+    variables.iter().flat_map(below).collect()
 }
 
 fn default_control_file() -> Option<PathBuf> {

@@ -11,6 +11,7 @@ pub(super) use schema::STORES;
 
 pub use world::ValidateOptions;
 
+use super::dynamic;
 use super::local::LocalConfig;
 use super::value::{parse_int, python_text, truthy};
 use super::yaml;
@@ -112,6 +113,7 @@ pub fn findings(local: &LocalConfig, options: ValidateOptions) -> Findings {
     checker.postgresql(doc);
     checker.section(doc, "watchdog", schema::WATCHDOG);
     checker.tags(doc);
+    checker.initial_settings(doc);
     let mut found = checker.found;
     match local.effective(&local.bootstrap_dcs().unwrap_or_default()) {
         Ok((config, notes)) => {
@@ -166,6 +168,22 @@ impl Checker<'_> {
             python_text(value)
         };
         self.object(format!("{path} {value} {message}"));
+    }
+
+    /// Checks what Patroni's schema of `bootstrap.dcs` lacks. Both kinds of mistake would leave a default in force.
+    fn initial_settings(&mut self, doc: &Map<String, Value>) {
+        let Some(Value::Object(dcs)) = dynamic::at(doc, &["bootstrap", "dcs"]) else {
+            return;
+        };
+        for unknown in dynamic::unknown(dcs) {
+            self.found.remarks.push(format!("bootstrap.dcs: {unknown}"));
+        }
+        for problem in dynamic::problems(dcs)
+            .iter()
+            .filter(|problem| problem.key.starts_with("garden"))
+        {
+            self.object(format!("bootstrap.dcs.{problem}"));
+        }
     }
 
     fn undefined(&mut self, path: &str) {

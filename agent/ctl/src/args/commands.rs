@@ -118,7 +118,7 @@ pub struct Restart {
     /// Seconds that the start may take. After that a leader may lose its role
     #[arg(long)]
     pub timeout: Option<String>,
-    /// Proceed even if an open transaction prevents pausing the PgBouncers in garden.poolers
+    /// Prepare with only one checkpoint, and proceed even if an open transaction prevents pausing the PgBouncers in garden.poolers
     #[arg(long)]
     pub now: bool,
     #[command(flatten)]
@@ -176,7 +176,7 @@ pub struct Switchover {
     /// Schedule the switchover for this time, for example 2031-01-05T03:00 or 'sunday 03:00'
     #[arg(long, value_name = "TIMESTAMP")]
     pub scheduled: Option<String>,
-    /// Proceed even if an open transaction prevents pausing the PgBouncers in garden.poolers
+    /// Prepare with only one checkpoint, and proceed even if an open transaction prevents pausing the PgBouncers in garden.poolers
     #[arg(long)]
     pub now: bool,
     #[command(flatten)]
@@ -203,8 +203,11 @@ pub struct Failover {
 pub struct Flush {
     /// Name of the cluster
     pub cluster_name: String,
-    /// Members, then what to cancel: restart or switchover
-    #[arg(required = true, value_name = "MEMBER... restart|switchover")]
+    /// Members, then what to cancel: restart, switchover, or archive-gap (the report of a gap, after a new backup)
+    #[arg(
+        required = true,
+        value_name = "MEMBER... restart|switchover|archive-gap"
+    )]
     pub rest: Vec<String>,
     #[command(flatten)]
     pub group: Group,
@@ -224,6 +227,15 @@ pub struct Pause {
     /// Wait until all members have applied the change
     #[arg(long)]
     pub wait: bool,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct Resume {
+    #[command(flatten)]
+    pub pause: Pause,
+    /// Resume although the leader's agent is down or lacks etcd. You confirm that its PostgreSQL is down and stays down
+    #[arg(long)]
+    pub old_primary_is_down: bool,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -377,6 +389,15 @@ pub struct Doctor {
     /// Also measure what synchronous commits would cost, with a few empty transactions
     #[arg(long)]
     pub commits: bool,
+    /// Output format. All but pretty list every check
+    #[arg(
+        short,
+        long,
+        value_enum,
+        default_value = "pretty",
+        conflicts_with = "commits"
+    )]
+    pub format: Format,
 }
 
 #[derive(Clone, Debug, Args)]

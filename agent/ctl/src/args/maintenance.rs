@@ -22,9 +22,12 @@ pub struct Roll {
     /// Restart each member with this shell command, which gets the name of the member in $1
     #[arg(long, value_name = "CMD")]
     pub restart_command: Option<String>,
-    /// Do not wait for clients: do not drain the standbys, and terminate transactions that prevent pausing PgBouncer
+    /// Prepare with only one checkpoint, do not drain the standbys, and terminate transactions that prevent pausing PgBouncer
     #[arg(long)]
     pub now: bool,
+    /// Run ANALYZE in all databases at the end, because a new primary has lost the counters of autovacuum
+    #[arg(long)]
+    pub analyze: bool,
     /// How long a standby fails the check /replica before its restart
     #[arg(long, value_name = "SECONDS", default_value_t = 3)]
     pub drain: u64,

@@ -17,6 +17,7 @@ use std::path::PathBuf;
     version,
     arg_required_else_help = true,
     subcommand_required = true,
+    before_help = "If something is wrong: doctor, explain, list, timeline, lost\nFor maintenance: switchover, roll, edit-config, pause",
     // As with patronictl, the last occurrence of an option wins: aliases and wrappers add options of their own.
     args_override_self = true,
     after_help = "Examples:\n  gardenctl -c /etc/garden-agent/patroni.yml list\n  gardenctl doctor\n  gardenctl switchover --help"
@@ -95,7 +96,7 @@ pub enum Command {
     /// Promote a standby, even if there is no leader. Commits may be lost
     #[command(after_help = "Example:\n  gardenctl failover demo --candidate node2")]
     Failover(Failover),
-    /// Cancel scheduled restarts, or the scheduled switchover
+    /// Cancel restarts or a switchover that are scheduled or being prepared
     #[command(
         after_help = "Examples:\n  gardenctl flush demo switchover\n  gardenctl flush demo node2 restart"
     )]
@@ -105,7 +106,7 @@ pub enum Command {
     Pause(Pause),
     /// Switch automatic failover on again
     #[command(after_help = "Example:\n  gardenctl resume demo --wait")]
-    Resume(Pause),
+    Resume(Resume),
     /// Show the dynamic configuration, which all members share
     #[command(after_help = "Example:\n  gardenctl show-config")]
     ShowConfig(OneCluster),

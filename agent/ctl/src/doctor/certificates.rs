@@ -2,6 +2,7 @@
 
 use super::Patient;
 use super::notes::Notes;
+use garden_client::dns;
 use garden_client::tls::{ClientTls, Trust, client_config, validity};
 use garden_config::ControlConfig;
 use rustls_pki_types::pem::PemObject;
@@ -82,6 +83,19 @@ pub fn of_files(config: &ControlConfig) -> Vec<Certificate> {
     files.into_iter().filter_map(read).collect()
 }
 
+/// The certificates of each member's PostgreSQL and logins.
+pub fn of_members(cluster: &crate::cluster::Cluster) -> impl Iterator<Item = Certificate> {
+    cluster.profiles.iter().flat_map(|(name, profile)| {
+        profile
+            .certificates
+            .iter()
+            .map(move |(key, until)| Certificate {
+                of: format!("{key} on {name}"),
+                until: *until,
+            })
+    })
+}
+
 /// The server certificates of the configured etcd endpoints.
 pub async fn of_etcd(config: &ControlConfig) -> Vec<Certificate> {
     let mut found = Vec::new();
@@ -89,6 +103,7 @@ pub async fn of_etcd(config: &ControlConfig) -> Vec<Certificate> {
         let Some(address) = endpoint.strip_prefix("https://") else {
             continue;
         };
+        dns::prepare(endpoint).await;
         let shown = tokio::time::timeout(HANDSHAKE_LIMIT, end_of(address, config)).await;
         found.extend(shown.ok().flatten().map(|until| Certificate {
             of: format!("etcd at {address}"),
@@ -107,10 +122,11 @@ async fn end_of(address: &str, config: &ControlConfig) -> Option<u64> {
         certificate: own.map(|cert| (cert, config.etcd.key.clone())),
         key_password: None,
     });
-    let (host, _) = address.rsplit_once(':')?;
+    let (host, port) = address.rsplit_once(':')?;
     let host = host.trim_start_matches('[').trim_end_matches(']');
     let name = ServerName::try_from(host.to_owned()).ok()?;
-    let stream = TcpStream::connect(address).await.ok()?;
+    let found = dns::lookup(host, port.parse().ok()?).await.ok()?;
+    let stream = TcpStream::connect(found.addresses.as_slice()).await.ok()?;
     let stream = TlsConnector::from(tls.ok()?)
         .connect(name, stream)
         .await

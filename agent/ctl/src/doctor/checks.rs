@@ -3,7 +3,7 @@
 use super::notes::Notes;
 use super::{
     Finding, Patient, certificates, exposure, logins, machines, members, moving, preflight,
-    records, replication, store,
+    records, replication, store, successors,
 };
 
 /// A check examines the collected facts and adds findings.
@@ -24,10 +24,14 @@ const CHECKS: &[Check] = &[
     records::member_list,
     members::servers,
     members::candidates,
+    super::recovery::check,
     members::restarts,
     members::schedules,
     replication::streams,
     replication::synchronous,
+    successors::differences,
+    successors::databases,
+    successors::lost,
     replication::slots,
     replication::archive,
     replication::timeline_in_archive,
@@ -49,5 +53,6 @@ pub fn all(patient: &Patient<'_>) -> Vec<Finding> {
     super::poolers::check(patient, &mut notes);
     moving::check(patient, &mut notes);
     super::versions::installed(patient, &mut notes);
+    super::coverage::correct(patient, &mut notes.0);
     notes.0
 }

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// Timeout of the name lookup, and of the read that follows.
+/// Timeout of the read without credentials.
 const LIMIT: Duration = Duration::from_secs(1);
 
 /// The non-loopback etcd addresses at which the cluster's keys can be read without a password or certificate. An
@@ -54,8 +54,11 @@ pub async fn open_addresses(
 async fn reachable_by_others(url: &str) -> Option<bool> {
     let url: Uri = url.parse().ok()?;
     let host = url.host()?.trim_start_matches('[').trim_end_matches(']');
-    let found = tokio::time::timeout(LIMIT, tokio::net::lookup_host((host, 0))).await;
-    let mut addresses = found.ok()?.ok()?;
+    let mut addresses = garden_client::dns::lookup(host, 0)
+        .await
+        .ok()?
+        .addresses
+        .into_iter();
     Some(addresses.any(|address| !address.ip().to_canonical().is_loopback()))
 }
 

@@ -25,9 +25,8 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
             Agent::Silent(..) => None,
         });
     let mut found: BTreeMap<Problem<'_>, Pairs<'_>> = BTreeMap::new();
-    let mut nobody = true;
+
     for (from, refused) in tried {
-        nobody = false;
         // Ignore failed logins to a stopped server: they always fail, and other checks report the
         // server.
         let runs = |name: &str| {
@@ -69,13 +68,7 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
         );
     }
     refused_leader(patient, notes);
-    notes.else_ok(
-        CHECK,
-        match nobody {
-            true => "not tried: the check needs the credentials of the REST API (section ctl)",
-            false => "the members can log in to each other",
-        },
-    );
+    notes.else_ok(CHECK, "the members can log in to each other");
 }
 
 fn lacks_rewind_user(patient: &Patient<'_>) -> bool {

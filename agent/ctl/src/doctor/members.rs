@@ -314,7 +314,7 @@ fn reservation(forecast: &Forecast) -> (Level, String) {
         // Only a warning here: the checks of etcd and of the leader report whether the obstacle is urgent.
         Forecast::None(blocker) => (Level::Warn, format!(", but {blocker}")),
         Forecast::Unknown => (
-            Level::Ok,
+            Level::Unchecked,
             String::from(", but it is not known whether the election succeeds"),
         ),
     }

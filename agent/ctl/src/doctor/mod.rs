@@ -8,6 +8,7 @@
 mod certificates;
 mod checks;
 mod commits;
+mod coverage;
 mod exposure;
 mod former_names;
 mod logins;
@@ -18,16 +19,19 @@ mod notes;
 mod poolers;
 mod preflight;
 mod records;
+mod recovery;
 mod replication;
 mod store;
+mod successors;
 mod versions;
 
-use super::args::Doctor;
+use super::args::{Doctor, Format};
 use super::cluster::Cluster;
 use super::error::{CtlError, CtlResult, chain};
+use super::records::Records;
 use super::requests::Answers;
 use super::session::{QUESTION_LIMIT, Session};
-use super::table::{Column, Sheet};
+use super::table::{Column, Empty, Sheet};
 use super::terminal::{Screen, Tone};
 use super::{say, sayn};
 use certificates::Certificate;
@@ -35,6 +39,7 @@ use proto::core::reason::Cause;
 use proto::core::reason::with_advice;
 use proto::dcs::RecordState;
 use proto::ids::MemberName;
+use proto::overview::receipt::{self, Receipt};
 use proto::rest::preflight::Problem;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -53,6 +58,8 @@ const LOGINS_LIMIT: Duration = Duration::from_secs(7);
 pub enum Level {
     /// The check has passed.
     Ok,
+    /// The check could not be made, or not for every member.
+    Unchecked,
     /// A problem that is not urgent.
     Warn,
     /// A problem that needs immediate attention.
@@ -63,6 +70,7 @@ impl Level {
     fn name(self) -> &'static str {
         match self {
             Self::Ok => "OK",
+            Self::Unchecked => "SKIP",
             Self::Warn => "WARN",
             Self::Fail => "FAIL",
         }
@@ -122,6 +130,8 @@ pub struct Patient<'c> {
     pub notes: Vec<String>,
     /// The certificates in use, with their expiry.
     pub certificates: Vec<Certificate>,
+    /// What the changes of leader have lost; empty if no member has discarded a commit.
+    pub receipts: Vec<Receipt>,
 }
 
 impl Patient<'_> {
@@ -158,26 +168,66 @@ impl Patient<'_> {
 pub async fn doctor(session: &Session, args: Doctor) -> CtlResult<()> {
     let look = || session.look_or(args.cluster_name.as_deref(), args.group);
     let mut cluster = look().await?;
-    let mut findings = examine(session, &cluster).await?;
+    let mut findings = examine(session, &mut cluster).await?;
     // Repeat the checks if the leader changed while they ran. An unresponsive member delays them
     // long enough for a failover to complete.
     if has_another_leader(&cluster).await {
         cluster = look().await?;
-        findings = examine(session, &cluster).await?;
+        findings = examine(session, &mut cluster).await?;
     }
     let failures = versions::next_start(session, &cluster).await;
     members::add_start_failures(&mut findings, failures);
-    let healthy = findings.iter().all(|finding| finding.level == Level::Ok);
-    if healthy && !args.all {
-        let (scope, names, checked) = (&cluster.scope, cluster.names(), findings.len());
+    let failed = findings.iter().any(|finding| finding.level == Level::Fail);
+    match args.format {
+        Format::Pretty => print(&cluster, findings, args.all),
+        format => sayn!("{}", documents(&findings).render(format, Empty::Null)),
+    }
+    if args.commits {
+        say!("{}", commits::advice(session, &cluster).await);
+    }
+    match failed {
+        true => Err(CtlError::Failed),
+        false => Ok(()),
+    }
+}
+
+fn documents(findings: &[Finding]) -> Sheet {
+    let row = |one: &Finding| {
+        vec![
+            json!(one.check),
+            json!(one.level.name()),
+            json!(one.level != Level::Unchecked),
+            json!(one.text),
+        ]
+    };
+    Sheet {
+        columns: ["check", "result", "checked", "finding"]
+            .map(Column::left)
+            .into(),
+        rows: findings.iter().map(row).collect(),
+        tone: None,
+    }
+}
+
+fn print(cluster: &Cluster, mut findings: Vec<Finding>, all: bool) {
+    if findings.iter().all(|finding| finding.level < Level::Warn) && !all {
+        let (scope, names) = (&cluster.scope, cluster.names());
+        let checked = findings
+            .iter()
+            .filter(|finding| finding.level == Level::Ok)
+            .count();
+        let but = match findings.len() - checked {
+            0 => String::new(),
+            count => format!(" Checks that could not be made: {count}."),
+        };
         say!(
-            "No problems found in cluster {scope} ({names}); --all shows what was checked ({checked})."
+            "No problems found in cluster {scope} ({names}); --all shows what was checked ({checked}).{but}"
         );
     }
     if !std::io::stdout().is_terminal() {
         // Scripts written for version 0.1.0 search the output for the former check names, including passed checks.
         findings.extend(former_names::of(&findings));
-    } else if !args.all {
+    } else if !all {
         findings.retain(|finding| finding.level > Level::Ok);
     }
     // The most severe findings come first.
@@ -189,17 +239,13 @@ pub async fn doctor(session: &Session, args: Doctor) -> CtlResult<()> {
             table(&findings).draw(Some(&caption), Screen::of_output())
         );
     }
-    if args.commits {
-        say!("{}", commits::advice(session, &cluster).await);
-    }
-    match findings.iter().any(|finding| finding.level == Level::Fail) {
-        true => Err(CtlError::Failed),
-        false => Ok(()),
-    }
 }
 
-/// Collects the facts, all at the same time, and runs the checks.
-async fn examine(session: &Session, cluster: &Cluster) -> CtlResult<Vec<Finding>> {
+/// Collects the facts, and runs the checks.
+async fn examine(session: &Session, cluster: &mut Cluster) -> CtlResult<Vec<Finding>> {
+    cluster.add_etcd_majority().await;
+    session.add_profiles(cluster).await;
+    let cluster = &*cluster;
     let config = session.config();
     let etcd = async {
         let store = Store::ask(cluster).await;
@@ -215,6 +261,7 @@ async fn examine(session: &Session, cluster: &Cluster) -> CtlResult<Vec<Finding>
     let mut certificates = certificates::of_files(config);
     certificates.extend(of_etcd);
     certificates.extend(served);
+    certificates.extend(certificates::of_members(cluster));
     Ok(checks::all(&Patient {
         cluster,
         store,
@@ -222,8 +269,26 @@ async fn examine(session: &Session, cluster: &Cluster) -> CtlResult<Vec<Finding>
         agents,
         record_renewed: record_renewed?,
         notes: session.notes().to_vec(),
+        receipts: receipts(session, cluster).await,
         certificates,
     }))
+}
+
+/// Reads the journals only if a member has discarded WAL.
+async fn receipts(session: &Session, cluster: &Cluster) -> Vec<Receipt> {
+    if cluster
+        .words
+        .values()
+        .flatten()
+        .all(|report| report.pointer("/lost/0").is_none())
+    {
+        return Vec::new();
+    }
+    receipt::all(
+        &Records::fetch(session, cluster, crate::lost::JOURNAL_ENTRIES)
+            .await
+            .sources(cluster),
+    )
 }
 
 /// Whether a different member has become the leader since `cluster` was read.

@@ -9,16 +9,13 @@ use std::collections::BTreeMap;
 pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "prerequisites";
     let mut found: BTreeMap<&str, (Topic, Vec<&str>)> = BTreeMap::new();
-    let (mut checked, mut unchecked) = (Vec::new(), Vec::new());
+
     for (name, agent) in &patient.agents {
         let problems = match agent {
             Agent::Answers(documents) => documents.problems.as_ref(),
             Agent::Silent(..) => None,
         };
-        match problems {
-            Some(_) => checked.push(name.as_str()),
-            None => unchecked.push(name.as_str()),
-        }
+
         for problem in problems.into_iter().flatten() {
             let entry = found.entry(&problem.text);
             let (_, members) = entry.or_insert((problem.topic, Vec::new()));
@@ -28,26 +25,25 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
     for (text, (topic, members)) in found {
         let (check, level) = match topic {
             Topic::Password => ("passwords", patient.exposure()),
+            Topic::Unchecked => (CHECK, Level::Unchecked),
+            // The check of the local configuration has shown it.
+            Topic::Setting
+                if patient.notes.iter().any(|note| note == text) && members.len() == 1 =>
+            {
+                continue;
+            }
+            Topic::Setting => ("settings", Level::Warn),
             Topic::Journal | Topic::Socket | Topic::Other => (CHECK, Level::Warn),
             Topic::Directory | Topic::Program | Topic::Library => (CHECK, Level::Fail),
             Topic::RewindUser | Topic::Rewind => (CHECK, Level::Fail),
         };
         notes.add(check, level, format!("{}: {text}", members.join(", ")));
     }
-    let mut parts = Vec::new();
-    if !checked.is_empty() {
-        let members = checked.join(", ");
-        parts.push(format!(
-            "directories, programs and permissions are correct on {members}"
-        ));
-    }
-    if !unchecked.is_empty() {
-        let members = unchecked.join(", ");
-        parts.push(format!(
-            "not checked on {members}, which needs a current agent and its credentials in section ctl"
-        ));
-    }
-    if !parts.is_empty() {
-        notes.else_ok(CHECK, parts.join("; "));
-    }
+    notes.else_ok(
+        CHECK,
+        format!(
+            "directories, programs and permissions are correct on {}",
+            patient.cluster.names()
+        ),
+    );
 }

@@ -1,10 +1,11 @@
 //! Checks of etcd: its servers, its free space and its compaction.
 
-use super::Patient;
 use super::notes::Notes;
+use super::{Agent, Level, Patient};
 use crate::cluster::Cluster;
 use garden_client::etcd::{EtcdMember, EtcdStatus, NoStatus, REVISIONS_MAX};
 use proto::ids::Revision;
+use proto::overview::problems::lacks_etcd;
 use proto::wal::megabytes;
 use std::time::Duration;
 
@@ -52,10 +53,28 @@ pub fn etcd(patient: &Patient<'_>, notes: &mut Notes) {
             ),
         );
     }
+    for (name, agent) in &patient.agents {
+        // Both responses must say so, because a single request to etcd may be slow.
+        let earlier = patient
+            .cluster
+            .words
+            .get(name)
+            .is_some_and(|report| report.as_ref().is_ok_and(lacks_etcd));
+        if earlier && matches!(agent, Agent::Answers(documents) if lacks_etcd(&documents.garden)) {
+            notes.fail(CHECK, format!("the agent of {name} cannot use etcd, so it takes part in no failover: see its log, and its section etcd3"));
+        }
+    }
     let Store {
         servers,
         keeps_history,
     } = &patient.store;
+    if servers.is_empty() {
+        notes.add(
+            CHECK,
+            Level::Unchecked,
+            "its servers were not checked, because it did not list them",
+        );
+    }
     report(
         servers,
         *keeps_history,
@@ -80,9 +99,8 @@ fn report(servers: &[EtcdMember], keeps_history: bool, revision: Revision, notes
         }
     }
     history(servers, keeps_history, notes);
-    if servers.iter().any(is_denied) {
-        notes.else_ok(
-            CHECK,
+    if servers.iter().any(is_denied) && notes.0.iter().all(|finding| finding.check != CHECK) {
+        notes.add(CHECK, Level::Unchecked,
             "all its servers answer. This user may not see their status, so check their space as root with `etcdctl \
              endpoint status`",
         );
@@ -172,7 +190,7 @@ fn space(server: &EtcdMember, status: &EtcdStatus, revision: Revision, notes: &m
 
 #[cfg(test)]
 mod tests {
-    use super::super::Level;
+
     use super::*;
 
     fn server(status: Result<EtcdStatus, NoStatus>) -> EtcdMember {
@@ -230,7 +248,7 @@ mod tests {
     #[test]
     fn a_server_that_denies_the_status_request_is_not_reported_as_down() {
         let servers = [server(Err(NoStatus::Denied))];
-        for (keeps_history, level) in [(false, Level::Ok), (true, Level::Warn)] {
+        for (keeps_history, level) in [(false, Level::Unchecked), (true, Level::Warn)] {
             let mut notes = Notes::default();
             report(&servers, keeps_history, Revision(7), &mut notes);
             assert_eq!(notes.levels(), [level]);

@@ -27,13 +27,13 @@ pub fn installed(patient: &Patient<'_>, notes: &mut Notes) {
     );
 }
 
-/// Reports the members with a pending restart whose PostgreSQL would not start again. A start after
+/// Reports the members whose PostgreSQL would not start again. A start after
 /// a crash or a reboot would fail too.
 pub async fn next_start(session: &Session, cluster: &Cluster) -> Vec<Finding> {
     let mut urls = cluster.contacts();
     urls.retain(|name, _| {
         let record = cluster.view.member(name);
-        record.is_some_and(|record| record.pending_restart && record.capabilities.is_some())
+        record.is_some_and(|record| record.is_running() && record.capabilities.is_some())
     });
     let endpoint = Some("garden/restart");
     let responses = session.ask_all(&cluster.scope, &urls, endpoint, TRIAL_LIMIT);
@@ -43,8 +43,8 @@ pub async fn next_start(session: &Session, cluster: &Cluster) -> Vec<Finding> {
             check: "next start",
             level: Level::Fail,
             text: format!(
-                "PostgreSQL on {name} would not start again: {obstacle}. Correct the setting with `gardenctl edit-config`, \
-                 or install what is missing"
+                "PostgreSQL on {name} would not start again: {obstacle}. Correct that file or install what is missing, or change the \
+                 setting with `gardenctl edit-config` or ALTER SYSTEM RESET"
             ),
         })
     });

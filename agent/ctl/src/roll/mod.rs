@@ -10,6 +10,7 @@ mod command;
 mod invalid;
 mod plan;
 mod steps;
+mod successors;
 pub mod survey;
 mod wait;
 
@@ -41,7 +42,7 @@ pub async fn roll(session: &Session, args: Roll) -> CtlResult<()> {
     invalid::check(&cluster)?;
     if plan.steps.is_empty() {
         say!("Nothing to do: no member needs a restart. --all restarts them anyway.");
-        return Ok(());
+        return analyze(session, &cluster, &args).await;
     }
     say!("Plan for cluster {}:\n{plan}", cluster.scope);
     if args.dry_run {
@@ -76,7 +77,31 @@ pub async fn roll(session: &Session, args: Roll) -> CtlResult<()> {
         _ => "none of the named members",
     };
     say!("Done in {seconds} s. {leader} is the leader, and {nobody} needs a restart.");
-    Ok(())
+    analyze(session, &cluster, &args).await
+}
+
+/// Carries out `--analyze`. That is also done if nothing was restarted, so that an interrupted roll can be completed.
+async fn analyze(session: &Session, cluster: &Cluster, args: &Roll) -> CtlResult<()> {
+    let Some(leader) = cluster
+        .leader_member()
+        .filter(|_| args.analyze && !args.dry_run)
+    else {
+        return Ok(());
+    };
+    say!("Running ANALYZE in all databases on {}.", leader.0);
+    let response = steps::upkeep(session, leader, "analyze").await?;
+    let why = match response.status.as_u16() {
+        200 => return Ok(()),
+        503 => response.text(),
+        code => format!(
+            "{} has refused to run ANALYZE, with status {code}",
+            leader.0
+        ),
+    };
+    says(
+        why,
+        "the restarts are complete; run `vacuumdb --all --analyze-only` on the primary",
+    )
 }
 
 /// The plan, and the state of the cluster that it is based on. Fails if a member of the plan would not start.
@@ -88,11 +113,22 @@ async fn planned(
 ) -> CtlResult<(Cluster, Plan)> {
     let reports = survey::when_applied(session, cluster).await?;
     let health = Health::of(cluster, START_LIMIT);
-    let cluster = health.reached(session, cluster).await?;
+    let mut cluster = health.reached(session, cluster).await?;
+    session.add_profiles(&mut cluster).await;
     let plan = Plan::new(&cluster, &reports, all, only);
     let affected = |name: &MemberName| plan.steps.iter().any(|step| step.member == *name);
     let reports = reports.iter().filter(|(name, _)| affected(name));
     survey::refuse_obstacles(reports)?;
+    for (name, profile) in cluster.profiles.iter().filter(|(name, _)| affected(name)) {
+        if let Some(plugin) = profile.forbidden_plugins.first() {
+            return says(
+                format!(
+                    "after its restart, {name} would not decode with the output plugin {plugin}"
+                ),
+                "add it to output_plugin_libraries with `gardenctl edit-config`, and run the command again",
+            );
+        }
+    }
     Ok((cluster, plan))
 }
 

@@ -1,9 +1,10 @@
 //! Decides which members are restarted, in which order, and how the leader gets its restart.
 
+use super::successors::{Successors, can_be_synchronous};
 use super::survey::Reports;
 use crate::cluster::Cluster;
 use crate::order;
-use proto::config::Tags;
+
 use proto::dcs::MemberRecord;
 use proto::ids::MemberName;
 use serde_json::Value;
@@ -90,6 +91,7 @@ impl Facts {
 impl Plan {
     /// With `all`, members are restarted even if nothing is pending. If `only` names members, the others are left alone.
     pub fn new(cluster: &Cluster, reports: &Reports, all: bool, only: &[String]) -> Self {
+        let successors = Successors::of(cluster);
         let facts = |(name, record): (&MemberName, &MemberRecord)| {
             let mut changes = pending(record);
             let version = reports.get(name).and_then(|r| r.version_change.as_ref());
@@ -101,33 +103,28 @@ impl Plan {
             if !only.is_empty() && !only.iter().any(|wanted| wanted == name.as_str()) {
                 (changes, lowered) = (Vec::new(), 0);
             }
-            let tags = Tags(record.tags.clone());
-            let synchronous = !cluster.config.is_synchronous() || can_be_synchronous(record);
+
             Facts {
                 name: name.clone(),
                 changes,
                 lowered,
-                candidate: !tags.nofailover()
-                    && !tags.nostream()
-                    && synchronous
-                    && !cluster.heard.cannot_fence.contains(name),
+                candidate: successors.fit.contains(name),
             }
         };
         let leader = cluster.leader_member().map(facts);
         let mut standbys: Vec<Facts> = cluster.standbys().map(facts).collect();
         // Asynchronous standbys go first, so that a setting which prevents the start blocks no commits.
         standbys.sort_by_key(|standby| cluster.view.sync.involves(&standby.name));
-        Self {
-            steps: leader.map_or_else(Vec::new, |leader| steps(&leader, &standbys)),
-            notes: notes(cluster, reports),
+        let steps = leader.map_or_else(Vec::new, |leader| steps(&leader, &standbys));
+        let mut notes = notes(cluster, reports);
+        if steps.iter().any(|step| step.way != Way::Standby) {
+            notes.extend(successors.harms);
         }
+        if steps.iter().any(|step| step.way == Way::Switchover) {
+            notes.extend(successors.notes);
+        }
+        Self { steps, notes }
     }
-}
-
-/// Whether the leader can choose this standby as a synchronous one.
-pub fn can_be_synchronous(record: &MemberRecord) -> bool {
-    let tags = Tags(record.tags.clone());
-    !tags.nosync() && !tags.nostream() && tags.replicatefrom().is_none()
 }
 
 fn pending(record: &MemberRecord) -> Vec<String> {

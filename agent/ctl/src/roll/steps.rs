@@ -1,6 +1,7 @@
 //! Carries out the steps of a plan.
 
 use super::plan::{Step, Way};
+use super::successors::Successors;
 use super::wait::{self, Health};
 use crate::args::Roll;
 use crate::cluster::Cluster;
@@ -8,6 +9,7 @@ use crate::error::{CtlResult, says};
 use crate::progress::Progress;
 use crate::session::{QUESTION_LIMIT, Session};
 use crate::{held, order, say};
+use garden_client::http::HttpResponse;
 use hyper::Method;
 use proto::dcs::MemberRecord;
 use proto::ids::MemberName;
@@ -101,6 +103,7 @@ impl Run<'_> {
                 .await?;
         }
         if !self.args.now {
+            self.shorten_recovery(cluster, name).await?;
             self.wait_for_readers(record).await;
         }
         let work = async {
@@ -120,6 +123,21 @@ impl Run<'_> {
         };
         self.drain(record, 0).await;
         result
+    }
+
+    /// A restarted standby replays the WAL since the leader's last checkpoint, so both write one while the standby
+    /// still serves clients. Patroni and older agents do not know the request, and are only slower without it.
+    async fn shorten_recovery(&self, cluster: &Cluster, name: &MemberName) -> CtlResult<()> {
+        for member in [cluster.leader_member(), cluster.member(name.as_str())]
+            .into_iter()
+            .flatten()
+        {
+            let response = upkeep(self.session, member, "checkpoint").await?;
+            if response.status.as_u16() == 503 {
+                say!("      {}: {}", member.0, response.text());
+            }
+        }
+        Ok(())
     }
 
     /// Waits for the load balancers to stop using the standby, and for its open transactions to finish.
@@ -196,14 +214,23 @@ impl Run<'_> {
         self.restarted(cluster, name).await
     }
 
-    /// Requests a switchover without a candidate, because the leader knows best which standby has all commits.
+    /// Names a candidate only to avoid another one, because the leader knows best which standby has all commits.
     async fn switchover(
         &self,
         cluster: &Cluster,
         name: &MemberName,
         record: &MemberRecord,
     ) -> CtlResult<Cluster> {
-        let body = json!({ "leader": name });
+        let (mut now, _) = self.checked(cluster, name).await?;
+        self.session.add_profiles(&mut now).await;
+        let Successors { fit, harms, .. } = Successors::of(&now);
+        if fit.is_empty() && !harms.is_empty() {
+            return says(
+                format!("the roll stops before the switchover: {}", harms.join("; ")),
+                "correct that, or run the command again, which then restarts the leader in place",
+            );
+        }
+        let body = json!({ "leader": name, "wait": true, "candidate": fit.first().filter(|_| !harms.is_empty()) });
         self.request(cluster, (name, record), "switchover", body)
             .await?;
         self.restarted(cluster, name).await
@@ -232,10 +259,10 @@ impl Run<'_> {
         endpoint: &str,
         mut body: Value,
     ) -> CtlResult<()> {
-        // Send `now` only if poolers are configured: agents that cannot pause poolers reject this field.
+        // Agents that cannot pause poolers reject `now` in a restart.
         if let Some(fields) = body.as_object_mut()
             && self.args.now
-            && !cluster.config.poolers.is_empty()
+            && (endpoint == "switchover" || !cluster.config.poolers.is_empty())
         {
             fields.insert("now".into(), true.into());
         }
@@ -262,4 +289,17 @@ impl Run<'_> {
             "correct the cause, wait until `gardenctl list` shows all members, and run the command again",
         )
     }
+}
+
+/// Sends `POST /garden/{what}`, and shows the time until the response.
+pub async fn upkeep(
+    session: &Session,
+    (name, record): (&MemberName, &MemberRecord),
+    what: &str,
+) -> CtlResult<HttpResponse> {
+    let endpoint = format!("garden/{what}");
+    let request = session.demand(name, record, Method::POST, &endpoint, None);
+    Progress::start(format!("{what} on {name}"))
+        .during(session, &[], request)
+        .await
 }

@@ -1,12 +1,13 @@
 //! Waits until the cluster is as healthy as it was before a step.
 
-use super::plan::can_be_synchronous;
+use super::successors::can_be_synchronous;
 use crate::cluster::Cluster;
 use crate::error::{CtlResult, chain, says};
 use crate::patience::Patience;
 use crate::progress::Progress;
 use crate::session::Session;
 use proto::config::Tags;
+use proto::core::reason::Cause;
 use proto::dcs::MemberRecord;
 use proto::ids::MemberName;
 use serde_json::Value;
@@ -118,6 +119,7 @@ impl Health {
                 _ if !record.is_running() => Some("is not running"),
                 _ if busy.iter().any(Option::is_some) => Some("is busy"),
                 true => (record.role.as_deref() == Some("replica")).then_some("is not promoted"),
+                false if is_delayed(cluster, name) => None,
                 false => (!follows(record, leading)).then_some("does not stream from the leader"),
             };
             if let Some(problem) = problem {
@@ -130,6 +132,11 @@ impl Health {
         let wanted = self.synchronous;
         (have < wanted).then(|| format!("{have} of {wanted} standbys are synchronous"))
     }
+}
+
+/// After a restart, a standby with `recovery_min_apply_delay` streams only when it has replayed its local WAL.
+pub fn is_delayed(cluster: &Cluster, name: &MemberName) -> bool {
+    reported(cluster, name, "cause") == Some(Cause::ApplyDelay.id())
 }
 
 fn follows(standby: &MemberRecord, leader: &MemberRecord) -> bool {

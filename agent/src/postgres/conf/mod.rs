@@ -12,7 +12,7 @@ pub(crate) mod units;
 pub(crate) use text::escape;
 pub(super) use text::{replace_include, restore_include};
 
-use super::connect::{self, ConninfoKind};
+use super::connect::{self, ConninfoKind, same_number};
 use super::context::PgContext;
 use super::pgdata::controldata;
 use super::pgdata::{file_mode, remove_durably, write_durably};
@@ -48,6 +48,8 @@ pub struct ConfState {
     /// The standby must stay disconnected from the old leader (S19): it neither streams nor restores WAL from an
     /// archive.
     pub cut_off: bool,
+    /// The standby may stream, but must not restore WAL from the archive yet.
+    pub archive_off: bool,
     /// `recovery_target_timeline` as a number; `None`: `latest`. A promoted standby keeps the value that it was started
     /// with.
     pub timeline: Option<Timeline>,
@@ -59,6 +61,8 @@ pub struct ConfState {
     pub custom_recovery: Option<Map<String, Value>>,
     /// Leave signal files and `postgresql.auto.conf` as the bootstrap tool wrote them.
     pub keep_existing_recovery: bool,
+    /// That recovery pauses at its target. Without `hot_standby`, PostgreSQL would shut down instead.
+    pub pauses_at_target: bool,
 }
 
 /// The file with a standby's `synchronous_standby_names`. Base backups, `pg_rewind` and backup programs skip files that
@@ -107,6 +111,11 @@ pub enum ConfError {
     /// The disk did not respond within this time.
     #[error("could not write the configuration files: the disk did not respond within {}", proto::time::human(*.0))]
     Hung(Duration),
+    /// The standby was disconnected for a failover while this write waited.
+    #[error(
+        "the configuration was not written: this standby has meanwhile disconnected for a failover"
+    )]
+    CutOff,
     /// A PostgreSQL program failed.
     #[error(transparent)]
     Program(#[from] super::context::ProgramError),
@@ -135,14 +144,21 @@ pub async fn write(ctx: &PgContext, state: &ConfState) -> Result<Written, ConfEr
     let server = checked_settings(ctx, &config, state).await?;
     let follows = state.standby && !state.cut_off && state.custom_recovery.is_none();
     let conninfo = match &state.upstream {
-        upstream if follows && upstream.streams() => {
+        upstream if follows && upstream.streams() && !same_number::withhold(ctx, upstream) => {
             Some(connect::conninfo(ctx, upstream, ConninfoKind::PrimaryConninfo).await?)
         }
         _ => None,
     };
     let recovery = settings::recovery_settings(&config, &ctx.cluster(), state, conninfo, version);
     let state = state.clone();
-    let job = tokio::task::spawn_blocking(move || write_files(&config, &state, &server, &recovery));
+    let manages_names = state.sync_names.is_some()
+        && ctx.cluster().is_synchronous()
+        && !state.keep_existing_recovery;
+    let job = tokio::task::spawn_blocking(move || {
+        let mut written = write_files(&config, &state, &server, &recovery)?;
+        written.changed |= manages_names && remove_auto_sync_names(&config.postgresql)?;
+        Ok(written)
+    });
     match tokio::time::timeout(WRITE_LIMIT, job).await {
         Ok(Ok(result)) => result,
         Ok(Err(_)) | Err(_) => Err(ConfError::Hung(WRITE_LIMIT)),
@@ -404,12 +420,53 @@ fn clean_auto_conf(pg: &PostgresConfig) -> Result<bool, ConfError> {
     replace(pg, &path, &cleaned)
 }
 
+/// Removes `synchronous_standby_names` from `postgresql.auto.conf`, where it would override the agent's value.
+fn remove_auto_sync_names(pg: &PostgresConfig) -> Result<bool, ConfError> {
+    let path = pg.data_dir.join("postgresql.auto.conf");
+    let old = read_small(&path)
+        .map_err(at("read", &path))?
+        .unwrap_or_default();
+    let stays =
+        |line: &&[u8]| parameter(&String::from_utf8_lossy(line)) != "synchronous_standby_names";
+    let lines = old.split_inclusive(|byte| *byte == b'\n');
+    let cleaned: Vec<u8> = lines.filter(stays).flatten().copied().collect();
+    if cleaned == old {
+        return Ok(false);
+    }
+    write_where_it_is(&path, &cleaned, mode_for(pg, &path)).map_err(at("write", &path))?;
+    warn!(
+        "removed from {}: synchronous_standby_names. The agent manages that setting in synchronous mode. To release \
+         waiting commits, switch off synchronous_mode_strict or synchronous_mode with `gardenctl edit-config`",
+        path.display()
+    );
+    Ok(true)
+}
+
+/// The parameter that a line sets; empty for a comment.
+fn parameter(line: &str) -> String {
+    let mut words = line
+        .trim_start()
+        .split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+    words.next().unwrap_or_default().to_ascii_lowercase()
+}
+
 /// The recovery parameter that a line sets, if any.
 fn recovery_setting(line: &str) -> Option<String> {
-    let line = line.trim_start();
-    let end = line.find(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-    let name = line.get(..end.unwrap_or(line.len()))?.to_ascii_lowercase();
-    guc::is_recovery_setting(&name).then_some(name)
+    Some(parameter(line)).filter(|name| guc::is_recovery_setting(name))
+}
+
+/// Whether these settings have a recovery target, and no other action than `pause`.
+pub(crate) fn pauses_at_target(text: &str) -> bool {
+    let value = |suffix: &str| {
+        let line = text
+            .lines()
+            .rfind(|line| parameter(line) == format!("recovery_target{suffix}"))?;
+        Some(line.split_once('=')?.1.trim().trim_matches('\'')).filter(|value| !value.is_empty())
+    };
+    ["", "_name", "_time", "_xid", "_lsn"]
+        .into_iter()
+        .any(|suffix| value(suffix).is_some())
+        && value("_action").is_none_or(|action| action.starts_with("pause"))
 }
 
 pub(crate) fn without_recovery_settings(text: &str) -> String {

@@ -213,7 +213,8 @@ fn recovers_by_itself(state: &ConfState) -> bool {
             .and_then(Value::as_str)
             == Some("promote")
     };
-    state.keep_existing_recovery || state.custom_recovery.as_ref().is_some_and(promotes)
+    (state.keep_existing_recovery && !state.pauses_at_target)
+        || state.custom_recovery.as_ref().is_some_and(promotes)
 }
 
 /// Where `pg_hba.conf` is.
@@ -324,7 +325,7 @@ pub fn recovery_settings(
     let conninfo = primary_conninfo.filter(|_| !state.cut_off);
     recovery.insert("primary_conninfo".into(), conninfo.unwrap_or_default());
     recovery.insert("primary_slot_name".into(), slot.unwrap_or_default());
-    if state.cut_off {
+    if state.cut_off || state.archive_off {
         recovery.insert("restore_command".into(), String::new());
     }
     recovery

@@ -1,7 +1,7 @@
 //! Asks another server for its timeline and the history of that timeline.
 
-use super::Role;
 use super::walsender::{self, WalsenderError};
+use super::{Role, first_record};
 use crate::clock;
 use crate::postgres::connect;
 use crate::postgres::context::PgContext;
@@ -14,6 +14,9 @@ use tokio_postgres::Client;
 
 /// The timeout for all queries together. After it, the next cycle tries again.
 const LIMIT: Duration = Duration::from_secs(5);
+
+/// The additional time for comparing the first WAL records of a timeline. Its login may wait for the same dead host.
+const RECORD_LIMIT: Duration = LIMIT;
 
 /// Why the timeline history of another server could not be read.
 #[derive(Debug, thiserror::Error)]
@@ -41,6 +44,7 @@ pub enum LineageError {
 /// Reads the system identifier and the timeline history of `upstream`, and whether it is a primary.
 ///
 /// A replication connection is tried first, because often only the replication user may log in over the network.
+/// A timeline that only looks like a local one is marked in the history, as `first_record` describes.
 pub async fn ask(
     ctx: &PgContext,
     leader: MemberName,
@@ -74,9 +78,16 @@ pub async fn ask(
             history,
         })
     };
-    tokio::time::timeout(LIMIT, answer)
+    let mut lineage = tokio::time::timeout(LIMIT, answer)
         .await
-        .unwrap_or(Err(LineageError::Slow))
+        .unwrap_or(Err(LineageError::Slow))?;
+    let compared = first_record::compare(ctx, upstream, &lineage.history);
+    // Without a result, now or earlier, the history files alone are compared.
+    let _ = tokio::time::timeout(RECORD_LIMIT, compared).await;
+    first_record::mark(ctx, upstream, &mut lineage.history);
+    // The comparison can take longer than the HA rules accept a history as recent.
+    lineage.at = clock::now();
+    Ok(lineage)
 }
 
 impl LineageError {

@@ -6,9 +6,11 @@
 //! [`lineage`] reads another server's timeline history, [`source`] diagnoses a standby that does not stream, and
 //! `logins` checks the logins that a failover needs.
 
+pub(crate) mod first_record;
 pub mod lineage;
 pub(crate) mod logins;
 mod passfile;
+pub(crate) mod same_number;
 pub mod source;
 pub(crate) mod target;
 pub mod walsender;
@@ -73,6 +75,7 @@ pub async fn superuser_as(
                 .instead(&why)
                 .ok_or(ConnectError::Denied(cause, why))
         }
+        Err(err) if err.server_fault().is_some() => ctx.kept.session().ok_or(err),
         Err(err) => Err(err),
     }
 }

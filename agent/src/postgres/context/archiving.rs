@@ -1,23 +1,38 @@
-//! The result of the last check of WAL archiving.
+//! What is known about the WAL archive.
 
-use std::sync::Arc;
-use std::sync::Mutex;
-use std::sync::PoisonError;
+use proto::archive::Report;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The current problem with WAL archiving, as a message for operators. Clones of this value share the state.
+/// Clones of this value share the state.
 #[derive(Clone, Debug, Default)]
-pub struct Archiving(Arc<Mutex<Option<String>>>);
+pub struct Archiving(Arc<Mutex<State>>);
+
+#[derive(Debug, Default)]
+pub(crate) struct State {
+    trouble: Option<String>,
+    /// The files of former primaries that the archive lacks, as a message for operators.
+    pub gap: Option<String>,
+    /// The operator has accepted that gap, and the ledger does not say so yet.
+    pub accepted: bool,
+    /// What the other members are told.
+    pub report: Report,
+}
 
 impl Archiving {
-    /// The message; `None` while archiving works or is turned off.
+    /// The problem of PostgreSQL's archiver, as a message; `None` while archiving works or is turned off.
     pub fn trouble(&self) -> Option<String> {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.state().trouble.clone()
+    }
+
+    pub(crate) fn gap(&self) -> Option<String> {
+        self.state().gap.clone()
     }
 
     pub(crate) fn note(&self, trouble: Option<String>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = trouble;
+        self.state().trouble = trouble;
+    }
+
+    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

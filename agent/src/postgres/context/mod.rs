@@ -4,6 +4,7 @@
 
 pub mod archiving;
 pub(crate) mod backoff;
+pub(crate) mod clashes;
 pub(crate) mod commit_proof;
 pub mod control_cache;
 pub mod disk_proof;
@@ -14,6 +15,7 @@ pub(crate) mod reload_retry;
 
 use archiving::Archiving;
 use backoff::Backoff;
+use clashes::Clashes;
 use commit_proof::CommitProof;
 use control_cache::Known;
 use disk_proof::DiskProof;
@@ -117,6 +119,8 @@ pub struct PgContext {
     pub(super) disk_proof: DiskProof,
     /// Whether commits wait for the synchronous standbys.
     pub(super) commit_proof: CommitProof,
+    /// Other servers' timelines that have the number of a local one.
+    pub(super) clashes: Clashes,
     cache: Arc<Mutex<Cache>>,
 }
 
@@ -194,6 +198,7 @@ impl PgContext {
             control: Known::default(),
             disk_proof: DiskProof::default(),
             commit_proof: CommitProof::default(),
+            clashes: Clashes::default(),
             cache: Arc::default(),
         }
     }

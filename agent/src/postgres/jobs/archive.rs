@@ -3,7 +3,7 @@
 //! before a primary becomes a standby of another cluster.
 
 use crate::postgres::conf;
-use crate::postgres::context::chain;
+use crate::postgres::context::{PgContext, chain};
 use crate::postgres::pgdata;
 use crate::postgres::pgdata::controldata;
 use crate::postgres::pgdata::wal_end::segment;
@@ -151,15 +151,46 @@ pub(crate) async fn has(
     limit: Duration,
     cancel: &CancellationToken,
 ) -> io::Result<bool> {
-    let script = script(dir, restore, LOOK, name).limit(limit);
+    Ok(fetched_bytes(dir, restore, (name, LOOK), limit, cancel)
+        .await?
+        .is_some())
+}
+
+/// The size of the file that `restore_command` fetches to the temporary destination `to`; `None` if it fails.
+pub(crate) async fn fetched_bytes(
+    dir: &Path,
+    restore: &str,
+    (name, to): (&str, &str),
+    limit: Duration,
+    cancel: &CancellationToken,
+) -> io::Result<Option<u64>> {
+    let script = script(dir, restore, to, name).limit(limit);
     let found = tool::succeed(script, cancel).await.is_ok();
-    let file = dir.join(LOOK);
-    let removed = disk::on_disk(move || std::fs::remove_file(file)).await;
+    let file = dir.join(to);
+    let removed = disk::on_disk(move || {
+        let bytes = std::fs::metadata(&file)?.len();
+        std::fs::remove_file(file).map(|()| bytes)
+    })
+    .await;
     match removed.unwrap_or_else(|| Err(io::Error::other("the disk does not answer"))) {
-        Ok(()) => Ok(found),
-        Err(err) if err.kind() == io::ErrorKind::NotFound => Ok(false),
+        Ok(bytes) => Ok(found.then_some(bytes)),
+        Err(err) if err.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(err) => Err(err),
     }
+}
+
+/// Whether this `archive_command` is one of the usual ways to archive nothing.
+pub(crate) fn is_placeholder(command: &str) -> bool {
+    [
+        "",
+        ":",
+        "true",
+        "/bin/true",
+        "/usr/bin/true",
+        "cd .",
+        "exit 0",
+    ]
+    .contains(&command.trim())
 }
 
 /// Runs `archive_command` or `restore_command` for one file as PostgreSQL does. `path` is below the data directory.
@@ -191,6 +222,44 @@ fn expand(command: &str, path: &str, name: &str) -> String {
         rest.next();
     }
     text
+}
+
+/// Notes what this server has archived, before the rewind replaces its status files with those of the source.
+pub(crate) async fn note_before_rewind(job: &JobCx) {
+    let files = pgdata::unarchived::Unarchived::of(&job.ctx().data_dir());
+    if let Err(error) = job.blocking(move || files.before_rewind()).await {
+        tracing::warn!(%error, "cannot note which WAL files were archived");
+    }
+}
+
+/// Runs `archive_command` for a copy at an absolute path. The error is for the log.
+pub(crate) async fn store(
+    dir: &Path,
+    command: &str,
+    path: &Path,
+    name: &str,
+) -> Result<(), String> {
+    let script = script(dir, command, &path.to_string_lossy(), name)
+        .hiding(command)
+        .dies_with_us();
+    tool::succeed(script, &CancellationToken::new())
+        .await
+        .map(drop)
+        .map_err(|error| chain(&error))
+}
+
+/// The configured `restore_command`. A primary has no recovery settings that could be queried.
+pub(crate) fn restore_command(ctx: &PgContext) -> Option<String> {
+    let config = ctx.config();
+    let pg = &config.postgresql;
+    let command = pg
+        .parameters
+        .get("restore_command")
+        .or(pg.recovery_conf.get("restore_command"))?;
+    command
+        .as_str()
+        .filter(|command| !command.is_empty())
+        .map(str::to_owned)
 }
 
 #[cfg(test)]

@@ -158,6 +158,7 @@ async fn fill(
         let copy = by_method(job, &config.postgresql, &method, &conninfo, permit);
         match counted(job, &config.postgresql.data_dir, copy).await {
             Ok(()) => {
+                job.ctx().clashes.forget();
                 settle(job, promise).await?;
                 job.ctx().progress.complete();
                 return start::standby(job, follow, config.postgresql.pg_ctl_timeout).await;

@@ -12,6 +12,7 @@ use crate::postgres::connect::walsender;
 use crate::postgres::context::chain;
 use crate::postgres::observe::backlog::{Backlog, STARTUP, Startup};
 use crate::postgres::observe::receiver;
+use crate::postgres::observe::waits;
 use crate::postgres::pgdata::{self, KeptTime, children};
 use crate::postgres::shared::{POLL, ProcessSet, Shared};
 use garden_client::disk;
@@ -60,6 +61,9 @@ pub(crate) async fn give(shared: &Shared, epoch: Epoch) -> Result<FencePromise, 
         }
         cut(shared, &client).await?;
         let (timeline, lsn) = position(shared, &client).await?;
+        let backlog = replayed(&client)
+            .await?
+            .map_or(0, |replayed| lsn.bytes_ahead_of(replayed));
         if receiver::find(&client).await?.is_some() {
             return Err(String::from(
                 "a WAL receiver started again after the disconnection from the old leader",
@@ -71,6 +75,7 @@ pub(crate) async fn give(shared: &Shared, epoch: Epoch) -> Result<FencePromise, 
             wal_epoch,
             timeline,
             lsn,
+            backlog,
         })
     };
     let late = || {
@@ -212,19 +217,28 @@ async fn startup_has_reloaded(shared: &Shared, client: &Client) -> Result<(), St
         _ => None,
     };
     let startup = startup.ok_or("PostgreSQL has no startup process")?;
-    let mut positions = BTreeSet::<Option<String>>::new();
+    let mut positions = BTreeSet::new();
     // The first record that ends may have begun before the signal.
     while children::sleeps(&startup) != Some(true) && positions.len() < 3 {
-        let row = client
-            .query_one("SELECT pg_catalog.pg_last_wal_replay_lsn()::text", &[])
-            .await;
-        positions.insert(
-            row.and_then(|row| row.try_get(0))
-                .map_err(|err| chain(&err))?,
-        );
+        positions.insert(replayed(client).await?);
         tokio::time::sleep(POLL / 4).await;
     }
+    // A `restore_command` that began before the reload may still deliver a segment.
+    let restores = waits::restore_command(&shared.ctx.config(), &shared.ctx.cluster()).is_some();
+    while restores && waits::command_of(startup.pid).is_some() {
+        tokio::time::sleep(POLL).await;
+    }
     Ok(())
+}
+
+async fn replayed(client: &Client) -> Result<Option<Lsn>, String> {
+    let row = client
+        .query_one("SELECT pg_catalog.pg_last_wal_replay_lsn()::text", &[])
+        .await;
+    let text: Option<String> = row
+        .and_then(|row| row.try_get(0))
+        .map_err(|err| chain(&err))?;
+    Ok(text.and_then(|text| text.parse().ok()))
 }
 
 /// The timeline and the final WAL position: the greater of the received and the replayed position. The timeline comes

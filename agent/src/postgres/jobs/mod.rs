@@ -7,6 +7,7 @@
 //! The other modules are steps and checks of these jobs.
 
 pub(crate) mod archive;
+pub(crate) mod blockers;
 pub(crate) mod bootstrap;
 pub(crate) mod clone;
 mod config_copies;
@@ -18,8 +19,10 @@ pub(crate) mod lost;
 pub(crate) mod mark;
 pub(crate) mod promote;
 pub(crate) mod reload;
+mod renumber;
 pub(crate) mod rewind;
 pub(crate) mod senders;
+mod single_user;
 pub(crate) mod start;
 pub(crate) mod start_errors;
 pub(crate) mod stop;

@@ -48,6 +48,12 @@ pub(crate) async fn reload(shared: &Shared, state: &ConfState) -> Result<(), Con
         Err(ConnectError::Rejecting(_)) if shared.closed.load(Ordering::Relaxed) => {
             send_sighup(shared)
         }
+        // A setting may be the reason why sessions fail, so the signal does not depend on one. A standby that gets the
+        // current password only by streaming follows its upstream as above, but is not prepared for a promotion.
+        Err(err @ (ConnectError::Denied(..) | ConnectError::Other(_))) => {
+            let follows = shared.closed.load(Ordering::Relaxed) && !state.as_primary;
+            send_sighup(shared).and(follows.then_some(()).ok_or(err))
+        }
         done => done,
     };
     if done.is_err() {

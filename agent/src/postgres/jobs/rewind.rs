@@ -6,10 +6,11 @@
 
 use super::archive;
 use super::lost;
+use super::renumber;
+use super::single_user;
 use super::start::remove_signal_files;
 use super::stop::{self, Stop};
 use super::wipe::{self, By, Change, Permit};
-use crate::postgres::conf;
 use crate::postgres::connect::lineage;
 use crate::postgres::connect::{self, ConninfoKind, Role};
 use crate::postgres::context::chain;
@@ -21,6 +22,7 @@ use garden_client::postgres::causes;
 use garden_config::PostgresConfig;
 use proto::core::reason::{Cause, Diagnosis};
 use proto::core::seen::{ControlData, ControlState, Failure, JobEnd, Upstream};
+use proto::wal::{Timeline, TimelineHistory};
 use std::ffi::OsString;
 use std::path::Path;
 use std::time::Duration;
@@ -45,11 +47,16 @@ pub(crate) async fn run(job: &JobCx, source: &Upstream) -> Result<JobEnd, JobErr
     if !tells_its_timeline(&controldata::read(job.ctx()).await?) {
         crash_recovery(job).await?;
     }
-    archive::flush(job).await?;
+    let same_number = renumber::needed(job, source).await?;
+    // Such segments would be archived under the names of the source's segments.
+    if same_number.is_none() {
+        archive::flush(job).await?;
+    }
+    archive::note_before_rewind(job).await;
     refuse_sockets(job, source).await?;
     // S7: the steps above can take long, and the source may have been demoted meanwhile.
     let permit = wipe::permitted(job, source, Change::Rewind).await?;
-    rewind(job, source, permit).await?;
+    rewind(job, source, same_number, permit).await?;
     Ok(JobEnd::Done)
 }
 
@@ -144,7 +151,12 @@ const ARCHIVE_PATIENCE: Duration = Duration::from_secs(60);
 /// How often the agent checks whether `pg_rewind` is waiting for `restore_command`.
 const ARCHIVE_POLL: Duration = Duration::from_secs(5);
 
-async fn rewind(job: &JobCx, source: &Upstream, _permit: Permit) -> Result<(), JobError> {
+async fn rewind(
+    job: &JobCx,
+    source: &Upstream,
+    same_number: Option<TimelineHistory>,
+    _permit: Permit,
+) -> Result<(), JobError> {
     let config = job.ctx().config();
     let pg = &config.postgresql;
     let conninfo = connect::conninfo(job.ctx(), source, ConninfoKind::Rewind)
@@ -176,35 +188,46 @@ async fn rewind(job: &JobCx, source: &Upstream, _permit: Permit) -> Result<(), J
         pgdata::mark_rewinding(&marked)
     })
     .await?;
+    let renumbered_above = same_number.as_ref().map(|theirs| theirs.timeline);
+    if let Some(theirs) = same_number {
+        renumber::run(job, theirs)
+            .await
+            .map_err(|err| half_done(chain(&err)))?;
+    }
     job.phase("pg_rewind").await;
     let outcome = tokio::select! {
         outcome = tool::run_or_kill(tool, &job.cancel) => outcome,
         () = tell_of_a_silent_archive(&dir, archive.is_some()) => std::future::pending().await,
     };
-    conclude(job, outcome, promise).await
+    conclude(job, outcome, promise, renumbered_above).await
 }
 
-/// Removes the rewind marker if `pg_rewind` has succeeded or has changed nothing.
+/// Removes the rewind marker if `pg_rewind` has succeeded, or if the data directory is unchanged.
 async fn conclude(
     job: &JobCx,
     outcome: Result<tool::Output, tool::ToolError>,
     promise: Option<proto::ids::Epoch>,
+    renumbered_above: Option<Timeline>,
 ) -> Result<(), JobError> {
     let dir = job.ctx().data_dir();
     match outcome {
         Ok(output) if output.status.success() => {
+            job.ctx().clashes.forget();
             tracing::info!(
                 took = proto::time::human(output.took),
                 result = output.last_words(),
                 "pg_rewind done"
             );
             job.blocking(move || {
+                if let Some(source) = renumbered_above {
+                    renumber::clean_up(&dir, source)?;
+                }
                 super::clone::own_state(&dir, promise)?;
                 unmark(&dir)
             })
             .await
         }
-        Ok(output) if untouched(&output.stderr) => {
+        Ok(output) if renumbered_above.is_none() && untouched(&output.stderr) => {
             job.blocking(move || unmark(&dir)).await?;
             job.check()?;
             let said = output.last_words();
@@ -215,7 +238,7 @@ async fn conclude(
             );
             Err(before_any_change(said))
         }
-        Err(err @ tool::ToolError::Start { .. }) => {
+        Err(err @ tool::ToolError::Start { .. }) if renumbered_above.is_none() => {
             job.blocking(move || unmark(&dir)).await?;
             Err(err.into())
         }
@@ -339,28 +362,9 @@ async fn crash_recovery(job: &JobCx) -> Result<(), JobError> {
     }
     job.phase("crash recovery").await;
     let dir = job.ctx().data_dir();
-    let cleaned = dir.clone();
-    job.blocking(move || remove_signal_files(&cleaned)).await?;
-    let state = job.shared.conf_state(false, &Upstream::None);
-    let mut words = conf::command_line(job.ctx(), &state).await?.into_iter();
-    let program = words
-        .next()
-        .ok_or_else(|| JobError::other("no command to start PostgreSQL"))?;
+    job.blocking(move || remove_signal_files(&dir)).await?;
     // `archive_command=false` fails on purpose, so that unarchived segments are not recycled.
-    let args = std::iter::once(OsString::from("--single"))
-        .chain(words)
-        .chain(
-            [
-                "-c",
-                "archive_mode=on",
-                "-c",
-                "archive_command=false",
-                "template1",
-            ]
-            .map(Into::into),
-        );
-    let tool = Tool::new(program, args).dies_with_us();
-    let output = job.tool(tool).await?;
+    let output = single_user::recover(job, &["archive_mode=on", "archive_command=false"]).await?;
     tracing::info!(
         took = proto::time::human(output.took),
         "single-user crash recovery done"
@@ -379,7 +383,6 @@ pub(crate) const REWIND_FUNCTIONS: [&str; 4] = [
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proto::wal::Timeline;
 
     #[test]
     fn a_standby_beyond_its_last_checkpoint_recovers_before_a_rewind() {

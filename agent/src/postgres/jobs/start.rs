@@ -231,7 +231,14 @@ async fn wait_accepting(
         let starting = disk::on_disk(move || pgdata::is_starting(&dir)).await == Some(true);
         let answer = match starting {
             true => Err(ConnectError::Rejecting(String::new())),
-            false => connect::superuser(job.ctx()).await,
+            false => match job
+                .cancel
+                .run_until_cancelled(connect::superuser(job.ctx()))
+                .await
+            {
+                Some(answer) => answer,
+                None => return Ok(JobEnd::StillStarting),
+            },
         };
         match answer {
             Ok(_) => return Ok(JobEnd::Done),

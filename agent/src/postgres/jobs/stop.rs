@@ -6,6 +6,7 @@
 //! so the job reports the end of the WAL as soon as that checkpoint is written.
 
 use super::archive;
+use super::blockers::{self, Escalation};
 use super::senders;
 use crate::postgres::PgEvent;
 use crate::postgres::connect;
@@ -45,6 +46,8 @@ pub(crate) struct Stop {
     pub checkpoint_first: bool,
     /// After this time the shutdown becomes an immediate one. `None` means no timeout.
     pub timeout: Option<Duration>,
+    /// Without a `timeout`, when a shutdown that makes no progress becomes an immediate one.
+    pub escalation: Escalation,
     /// Report the end of the WAL to the HA loop, which can then act before the last process has
     /// exited.
     pub tells_end: bool,
@@ -57,6 +60,7 @@ impl Stop {
             mode: StopMode::Fast,
             checkpoint_first: false,
             timeout,
+            escalation: Escalation::Always,
             tells_end: false,
         }
     }
@@ -67,6 +71,7 @@ impl Stop {
             mode: StopMode::Immediate,
             checkpoint_first: false,
             timeout: Some(QUIT_LIMIT),
+            escalation: Escalation::Always,
             tells_end: false,
         }
     }
@@ -116,17 +121,23 @@ pub(crate) async fn halt(job: &JobCx, stop: &Stop) -> Result<(), JobError> {
     };
     job.shared.guardian.signal(signal)?;
     let tell = tell_end(job, before.map(|control| control.data.checkpoint));
-    let emptied = tokio::select! {
-        emptied = job.wait_empty(stop.timeout) => emptied?,
+    // A smart shutdown waits for sessions on purpose.
+    let escalation = match stop.timeout.is_some() || stop.mode == StopMode::Smart {
+        true => Escalation::Never,
+        false => stop.escalation,
+    };
+    let limit = tokio::select! {
+        emptied = job.wait_empty(stop.timeout) => match emptied? {
+            true => return Ok(()),
+            false => stop.timeout,
+        },
+        limit = blockers::stalled(job, escalation) => Some(limit),
         never = tell => match never {},
         never = senders::end_those_that_block(job) => match never {},
     };
-    if emptied {
-        return Ok(());
-    }
     if stop.mode != StopMode::Immediate {
         tracing::warn!(
-            limit = stop.timeout.map(proto::time::human),
+            limit = limit.map(proto::time::human),
             "PostgreSQL has not stopped in time: requesting an immediate shutdown"
         );
         job.enter(Phase::StoppingImmediately).await;

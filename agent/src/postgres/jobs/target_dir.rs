@@ -32,7 +32,11 @@ pub(crate) async fn see_to(
 pub(crate) fn prepare(dir: &Path) -> io::Result<()> {
     let made = DirBuilder::new().recursive(true).mode(0o700).create(dir);
     made.map_err(|err| io::Error::new(err.kind(), refused(dir, "", &err)))?;
-    for file in [pgdata::STATE_FILE, pgdata::DYNAMIC_FILE] {
+    for file in [
+        pgdata::STATE_FILE,
+        pgdata::CLUSTER_FILE,
+        pgdata::DYNAMIC_FILE,
+    ] {
         pgdata::remove_durably(&dir.join(file))?;
     }
     Ok(())

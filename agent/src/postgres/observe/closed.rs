@@ -1,4 +1,5 @@
-//! Samples a standby that is consistent and waits for WAL, but accepts no connection ([`SqlSample::closed`]).
+//! Samples a standby that is consistent and waits for WAL, but accepts no connection, or none of the agent
+//! ([`SqlSample::closed`]).
 //!
 //! The end of its WAL is read in the background, and is reported for as long as no file in `pg_wal` changes.
 

@@ -38,3 +38,8 @@ impl Crash {
         self.exit = None;
     }
 }
+
+/// Whether a server that rejects sessions has a startup process. One that shuts down has none.
+pub(crate) fn recovers(process: Process, sql: &Sql) -> bool {
+    matches!((process, sql), (Process::Alive { pid }, Sql::Rejecting) if children::titled(pid, "startup").is_some())
+}

@@ -1,6 +1,7 @@
 //! Checks what the monitoring query cannot see: that the disks are writable and have free space,
-//! and that the postmaster accepts connections. Nothing here writes WAL or logs in.
+//! and that PostgreSQL accepts new sessions. Nothing here writes WAL.
 
+use super::sessions::Tests;
 use crate::clock;
 use crate::postgres::connect::target;
 use crate::postgres::shared::event::PgEvent;
@@ -11,9 +12,11 @@ use proto::core::seen::Health;
 use proto::time::MonoTime;
 use std::fs::{File, OpenOptions};
 use std::io::ErrorKind;
+use std::net::SocketAddr;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
@@ -27,11 +30,7 @@ const EVERY: Duration = Duration::from_secs(2);
 /// requires action.
 const SLOW: Duration = Duration::from_millis(500);
 
-/// The interval between test connections to a postmaster that seems healthy. Each costs a process, and a log line with
-/// `log_connections`.
-const CONNECT_EVERY: Duration = Duration::from_secs(30);
-
-/// A disk counts as full below this many free bytes, the default size of a WAL segment.
+/// A disk counts as full without room for a WAL segment, and below this many free bytes in any case.
 const FULL_BYTES: u64 = 16 << 20;
 
 /// A disk is nearly full if its free space is below both this many bytes and 2 % of its size.
@@ -48,10 +47,12 @@ pub(crate) async fn watch(shared: Arc<Shared>, stop: CancellationToken) {
             let _ = shared.events.send(PgEvent::Health(now)).await;
         }
     };
+    let crowded = AtomicBool::new(false);
     let all = async {
         tokio::join!(
             report,
-            disks(&shared, &health),
+            disks(&shared, &health, &crowded),
+            tablespaces(&shared, &crowded),
             postmaster(&shared, &health)
         )
     };
@@ -91,7 +92,7 @@ fn running(shared: &Shared) -> Option<i32> {
     }
 }
 
-async fn disks(shared: &Shared, health: &watch::Sender<Health>) {
+async fn disks(shared: &Shared, health: &watch::Sender<Health>, crowded: &AtomicBool) {
     loop {
         tokio::time::sleep(EVERY).await;
         let (began, dir) = (clock::now(), shared.ctx.data_dir());
@@ -112,7 +113,7 @@ async fn disks(shared: &Shared, health: &watch::Sender<Health>) {
         note(
             health,
             |h| &mut h.nearly_full_since,
-            found.nearly_full.then_some(began),
+            (found.nearly_full || crowded.load(Ordering::Relaxed)).then_some(began),
         );
     }
 }
@@ -131,10 +132,15 @@ impl Disks {
         let mut places: Vec<PathBuf> = vec![dir.to_owned(), dir.join("pg_wal")];
         places.dedup_by_key(|place| std::fs::metadata(place).ok().map(|meta| meta.dev()));
         let mut found = Self::default();
+        let segment = segment_bytes(dir);
         for place in places {
             if let Ok(disk) = nix::sys::statvfs::statvfs(&place) {
                 let size = disk.fragment_size();
-                found.note_room(disk.blocks_available() * size, disk.blocks() * size);
+                found.note_room(
+                    disk.blocks_available() * size,
+                    disk.blocks() * size,
+                    segment,
+                );
             }
             match write_to(&place) {
                 Err(err)
@@ -156,9 +162,47 @@ impl Disks {
     }
 
     /// Sets `full` and `nearly_full`. A total of zero, which some network file systems report, sets neither.
-    fn note_room(&mut self, free: u64, total: u64) {
-        self.full |= total > 0 && free < FULL_BYTES;
+    fn note_room(&mut self, free: u64, total: u64, segment: u64) {
+        self.full |= total > 0 && free < FULL_BYTES.max(segment);
         self.nearly_full |= free < NEARLY_FULL_BYTES.min(total / 50);
+    }
+}
+
+/// The size of a WAL segment; 0 if there is none.
+fn segment_bytes(dir: &Path) -> u64 {
+    let mut files = std::fs::read_dir(dir.join("pg_wal"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    let segment = files.find(|file| file.file_name().len() == 24);
+    segment
+        .and_then(|file| file.metadata().ok())
+        .map_or(0, |meta| meta.len())
+}
+
+/// Whether a tablespace is short of space. That only warns: the others still work, and a standby's is as full.
+fn has_crowded_tablespace(dir: &Path) -> bool {
+    let mut found = Disks::default();
+    for link in std::fs::read_dir(dir.join("pg_tblspc"))
+        .into_iter()
+        .flatten()
+        .flatten()
+    {
+        if let Ok(disk) = nix::sys::statvfs::statvfs(&link.path()) {
+            let size = disk.fragment_size();
+            found.note_room(disk.blocks_available() * size, disk.blocks() * size, 0);
+        }
+    }
+    found.full || found.nearly_full
+}
+
+/// A separate loop, so that a hung tablespace neither counts as a hung disk nor stops the other checks.
+async fn tablespaces(shared: &Shared, crowded: &AtomicBool) {
+    loop {
+        tokio::time::sleep(5 * EVERY).await;
+        let dir = shared.ctx.data_dir();
+        let found = tokio::task::spawn_blocking(move || has_crowded_tablespace(&dir)).await;
+        crowded.store(found.unwrap_or_default(), Ordering::Relaxed);
     }
 }
 
@@ -180,43 +224,70 @@ fn write_to(dir: &Path) -> std::io::Result<()> {
 }
 
 async fn postmaster(shared: &Shared, health: &watch::Sender<Health>) {
-    let mut tried = clock::now();
+    let mut tests: Option<Tests> = None;
     loop {
         tokio::time::sleep(EVERY).await;
-        let due = |pid: &i32| clock::now().since(tried) >= CONNECT_EVERY || !looks_well(*pid);
-        if running(shared).filter(due).is_none() {
-            continue;
-        }
-        let use_socket = shared.ctx.config().postgresql.use_unix_socket;
-        let Some(address) = target::local(&shared.ctx, use_socket).await.pop() else {
+        let known = |pid| {
+            tests
+                .take()
+                .filter(|tests| tests.postmaster == pid)
+                .unwrap_or_else(|| Tests::new(pid))
+        };
+        tests = running(shared).map(known);
+        let report = |since| note(health, |h| &mut h.no_session_since, since);
+        let Some(tests) = &mut tests else {
+            report(None);
             continue;
         };
-        tried = clock::now();
-        let is_slow = || note(health, |h| &mut h.no_session_since, Some(tried));
-        // A refused connection is ignored: the server is starting or stopping, which the monitoring
-        // samples show.
-        let _ = timed(connect(address), is_slow).await;
-        note(health, |h| &mut h.no_session_since, None);
+        if tests.needs_connection()
+            && let Some(address) = local_address(shared).await
+        {
+            let tried = clock::now();
+            // A refused connection is no stall: the server is starting or stopping, which the monitoring samples show.
+            let result = timed(connect(address), || report(Some(tried))).await;
+            tests.connected(result.is_ok() && clock::now().since(tried) < SLOW);
+            report(tests.failing_since);
+        }
+        tests.log_in(&shared.ctx).await;
+        report(tests.failing_since);
     }
 }
 
-/// Whether the process is running or sleeping, and not suspended, frozen or waiting for a disk.
-fn looks_well(pid: i32) -> bool {
-    garden_guardian::proc::Process::read(pid)
-        .is_none_or(|process| matches!(process.state, b'R' | b'S'))
+/// Where the local server listens.
+enum Listener {
+    Tcp(Vec<SocketAddr>),
+    Socket(PathBuf),
+}
+
+/// Looks up a host name in advance, so that a slow name server does not count as a stall of the postmaster.
+async fn local_address(shared: &Shared) -> Option<Listener> {
+    let use_socket = shared.ctx.config().postgresql.use_unix_socket;
+    Some(
+        match target::local(&shared.ctx, use_socket)
+            .await
+            .into_iter()
+            .next()?
+        {
+            Address::Tcp(host, port) => Listener::Tcp(
+                garden_client::dns::lookup(&host, port)
+                    .await
+                    .ok()?
+                    .addresses,
+            ),
+            Address::Socket(dir, port) => Listener::Socket(dir.join(format!(".s.PGSQL.{port}"))),
+        },
+    )
 }
 
 /// Connects, sends nothing, and waits until the new backend closes the connection. PostgreSQL logs no error for that.
-async fn connect(address: Address) -> std::io::Result<()> {
+async fn connect(address: Listener) -> std::io::Result<()> {
     async fn closed(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> std::io::Result<()> {
         stream.shutdown().await?;
         stream.read(&mut [0]).await.map(drop)
     }
     match address {
-        Address::Tcp(host, port) => closed(TcpStream::connect((host, port)).await?).await,
-        Address::Socket(dir, port) => {
-            closed(UnixStream::connect(dir.join(format!(".s.PGSQL.{port}"))).await?).await
-        }
+        Listener::Tcp(addresses) => closed(TcpStream::connect(addresses.as_slice()).await?).await,
+        Listener::Socket(path) => closed(UnixStream::connect(path).await?).await,
     }
 }
 
@@ -232,9 +303,10 @@ mod tests {
             (1 << 30, 4 << 30, false, false),
             (100 << 30, 10 << 40, false, false),
             (0, 0, false, false),
+            (40 << 20, 1 << 30, true, false),
         ] {
             let mut found = Disks::default();
-            found.note_room(free, total);
+            found.note_room(free, total, 64 << 20);
             assert_eq!(
                 (found.full, found.nearly_full),
                 (full, nearly_full),

@@ -120,9 +120,13 @@ fn slot_columns(version: u32) -> &'static str {
 impl Session {
     /// Prepares the query for the server's version.
     pub(crate) async fn open(client: Arc<Client>) -> Result<Self, MonitorError> {
+        // The query runs every second, and would fill the log. It also works if these settings are refused.
+        let quiet =
+            "SET log_statement = none; SET log_duration = off; SET log_min_duration_statement = -1";
         let version = "SELECT pg_catalog.current_setting('server_version_num')::int4, \
             (SELECT pid FROM pg_catalog.pg_stat_activity WHERE backend_type = 'checkpointer' LIMIT 1)";
-        let row = client.query_one(version, &[]).await?;
+        let (_, row) = tokio::join!(client.batch_execute(quiet), client.query_one(version, &[]));
+        let row = row?;
         let version = u32::try_from(column::<i32>(&row, 0, "server_version_num")?).unwrap_or(0);
         let text = SAMPLE
             .replace("SLOTS", slot_columns(version))
@@ -255,6 +259,7 @@ fn read(row: &Row) -> Result<SqlSample, MonitorError> {
         replay_lsn: lsn(4, "replay_lsn")?,
         lower_bound: false,
         closed: false,
+        locked_out: false,
         checkpointer: None,
         commit_wait: CommitWait::Unknown,
         replay_paused: column(row, 5, "replay_paused")?,

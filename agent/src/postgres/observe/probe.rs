@@ -51,6 +51,8 @@ pub struct ProbeState {
     pub hurried: bool,
     /// The numeric `recovery_target_timeline` with which the server was started.
     pub(crate) target_timeline: Option<Timeline>,
+    /// The newest timeline that a leader had.
+    pub(crate) led: Option<Timeline>,
     /// Where a primary writes its WAL, according to the last sample.
     pub(crate) wal_file: Option<String>,
     /// When PostgreSQL last read its configuration.
@@ -150,6 +152,8 @@ pub async fn sample(ctx: &PgContext, state: &mut ProbeState) -> LocalPostgres {
     };
     let hung = || DataDir::Unreadable(DISK_SILENT.into());
     LocalPostgres {
+        recovers: disk.as_ref().is_some_and(|disk| !disk.signal_file)
+            && super::crash::recovers(process, &sql),
         data_dir: disk.as_ref().map_or_else(hung, |d| d.data_dir.clone()),
         process,
         sql,
@@ -256,17 +260,32 @@ impl ProbeState {
     /// promotes no member, and gets the missing WAL from its remote primary.
     async fn or_from_disk(&mut self, ctx: &PgContext, process: Process, sql: Sql) -> Sql {
         let promotes = ctx.cluster().standby_cluster.is_none();
-        let (Process::Alive { pid }, Sql::Rejecting, true) = (process, &sql, promotes) else {
+        let locked_out = sql == Sql::Silent && self.refusals.denied && self.needs_upstream();
+        let (Process::Alive { pid }, true) =
+            (process, promotes && (locked_out || sql == Sql::Rejecting))
+        else {
             self.closed = Closed::default();
             return sql;
         };
-        let Some(mut sample) = self.closed.sample(ctx, pid).await else {
+        let found = self.closed.sample(ctx, pid).await;
+        let Some(mut sample) = found.filter(|sample| !locked_out || sample.receiver.is_none())
+        else {
             return sql;
         };
         sample.synchronous_standby_names = self.conf.clone().unwrap_or_default().sync_names;
+        sample.locked_out = locked_out;
         sample.commit_wait = ctx.commit_proof.of(pid);
         sample.target_timeline = self.target_timeline;
         Sql::Sample(Box::new(sample))
+    }
+
+    /// Whether the standby gets no WAL, and so no changed password, until it has been compared with the leader.
+    fn needs_upstream(&self) -> bool {
+        self.led > self.timeline()
+            || self
+                .conf
+                .as_ref()
+                .is_some_and(|conf| !conf.upstream.streams())
     }
 
     fn forget_server(&mut self) {
@@ -323,6 +342,8 @@ impl ProbeState {
         }
         let client = connect::superuser(ctx).await?;
         ctx.kept.note(&client);
+        // With `log_statement = all`, the monitoring query would fill the log. Changes use other sessions.
+        let _ = client.batch_execute("SET log_statement = none; SET log_duration = off; SET log_min_duration_statement = -1").await;
         let session = monitor::Session::open(client).await?;
         let sample = self.ask_over(ctx, &session, postmaster).await?;
         self.session = Some(session);

@@ -15,12 +15,12 @@ use tokio_postgres::Client;
 const PRESENT: &str = "SELECT pid FROM pg_catalog.pg_stat_activity WHERE backend_type = 'walreceiver' \
     UNION SELECT pid FROM pg_catalog.pg_stat_wal_receiver WHERE pid IS NOT NULL LIMIT 1";
 
-/// A WAL receiver that has been connecting for at least `$1` seconds.
+/// A WAL receiver that is at least `$1` seconds old, and is connecting or waits at the end of a timeline.
 const HANGING: &str = "SELECT pid FROM pg_catalog.pg_stat_activity \
     WHERE backend_type = 'walreceiver' \
     AND pg_catalog.clock_timestamp() - backend_start >= pg_catalog.make_interval(secs => $1) \
     AND NOT EXISTS (SELECT FROM pg_catalog.pg_stat_get_wal_receiver() \
-    WHERE pid IS NOT NULL AND status <> 'connecting')";
+    WHERE pid IS NOT NULL AND status NOT IN ('connecting', 'waiting'))";
 
 /// Part of the title of a WAL receiver that has received WAL.
 pub(super) const STREAMING: &str = ": walreceiver streaming";
@@ -40,7 +40,10 @@ pub(crate) async fn end_if_hanging(shared: &Shared, limit: Duration) -> Result<(
     let which = Which::Hanging(limit);
     let client = match (connect::superuser(&shared.ctx).await, shared.process_set()) {
         // Without a session, only its title shows the state of the receiver. The samples have measured its wait.
-        (Err(ConnectError::Rejecting(_)), ProcessSet::Alive(postmaster)) => {
+        (
+            Err(ConnectError::Rejecting(_) | ConnectError::Denied(..)),
+            ProcessSet::Alive(postmaster),
+        ) => {
             let receiver = children::titled(postmaster, "walreceiver");
             if let Some(process) = receiver.filter(|p| !children::title(p.pid).contains(STREAMING))
             {
@@ -90,7 +93,9 @@ impl Which {
 
     fn terminate(&self, process: &Process, pid: i32) {
         match self {
-            Self::Any => tracing::info!(pid, "terminating the WAL receiver"),
+            Self::Any | Self::Hanging(Duration::ZERO) => {
+                tracing::info!(pid, "terminating the WAL receiver")
+            }
             Self::Hanging(limit) => tracing::warn!(
                 pid,
                 limit = proto::time::human(*limit),

@@ -28,6 +28,8 @@ pub(crate) struct Refusals {
     until: MonoTime,
     /// The result of the last attempt.
     verdict: Sql,
+    /// The last attempt failed for a reason that later WAL may remove, such as an outdated password.
+    pub denied: bool,
     told: Pauses,
 }
 
@@ -45,6 +47,7 @@ impl Refusals {
         pg: &PostgresConfig,
         now: MonoTime,
     ) {
+        self.denied = matches!(err, MonitorError::Connect(ConnectError::Denied(..)));
         if self.verdict != *verdict {
             self.since = None;
             self.verdict = verdict.clone();
@@ -74,6 +77,7 @@ impl Refusals {
     /// Resets the backoff after the server has stopped.
     pub(crate) fn forget(&mut self) {
         self.since = None;
+        self.denied = false;
         self.until = MonoTime::default();
     }
 
@@ -83,6 +87,7 @@ impl Refusals {
             tracing::info!("PostgreSQL accepts our login again");
         }
         self.told.clear();
+        self.denied = false;
         self.since = None;
     }
 }
@@ -107,6 +112,7 @@ fn refusal(err: &MonitorError) -> Option<(&str, &'static str)> {
             "close sessions, or raise max_connections or superuser_reserved_connections"
         }
         Some(Cause::NoDatabase) => "postgresql.database has to name a database that exists",
+        _ if err.server_fault().is_some() => "see the log of PostgreSQL",
         _ => "see postgresql.authentication.superuser and the log of PostgreSQL",
     };
     Some((text, advice))

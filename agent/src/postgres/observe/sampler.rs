@@ -2,6 +2,7 @@
 
 use super::crash::Crash;
 use super::idle::Idle;
+use super::overridden::Overridden;
 use super::probe::{self, ProbeState};
 use super::waits;
 use crate::postgres::shared::event::PgEvent;
@@ -93,6 +94,7 @@ pub(crate) async fn sampler(shared: Arc<Shared>, pace: Arc<Pace>, stop: Cancella
     let mut waits = waits::Watch::default();
     let mut idle = Idle::default();
     let mut crash = Crash::default();
+    let mut overridden = Overridden::default();
     while !stop.is_cancelled() {
         let number = *asked.borrow_and_update();
         state.asked_for = number != *pace.served.borrow();
@@ -104,9 +106,11 @@ pub(crate) async fn sampler(shared: Arc<Shared>, pace: Arc<Pace>, stop: Cancella
         };
         state.conf = shared.applied.borrow().clone();
         state.target_timeline = *shared.course.borrow();
+        state.led = *shared.led.borrow();
         let sample = Arc::new(probe::sample(&shared.ctx, &mut state).await);
         shared.ctx.lost.note(&shared.ctx, &sample).await;
         crash.note(&sample);
+        overridden.note(&shared, &sample);
         idle.note(&sample, state.wal_file.as_deref());
         let closed = matches!(&sample.sql, Sql::Sample(seen) if seen.closed);
         shared.closed.store(closed, Ordering::Relaxed);

@@ -21,8 +21,17 @@ pub(crate) fn find(postmaster: i32, shown: i32) -> Option<Process> {
 
 /// The last number in the line `key` of `/proc/PID/status`.
 pub(crate) fn status(pid: i32, key: &str) -> Option<i64> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix(key))?;
+    number(pid, "status", key)
+}
+
+/// The number in the line `key` of `/proc/PID/io`.
+pub(crate) fn io(pid: i32, key: &str) -> Option<i64> {
+    number(pid, "io", key)
+}
+
+fn number(pid: i32, file: &str, key: &str) -> Option<i64> {
+    let text = std::fs::read_to_string(format!("/proc/{pid}/{file}")).ok()?;
+    let line = text.lines().find_map(|line| line.strip_prefix(key))?;
     line.split_whitespace().next_back()?.parse().ok()
 }
 

@@ -51,3 +51,38 @@ pub(in crate::postgres) fn sync_parent(path: &Path) -> io::Result<()> {
         None => Ok(()),
     }
 }
+
+/// Saving WAL leaves 5 % of the file system free, clamped to these bounds in bytes. That is more
+/// than the health check requires, so that saved WAL never makes a member ineligible as leader.
+const RESERVE: (u64, u64) = (256 << 20, 20 << 30);
+
+/// Whether this many bytes of WAL may be saved in `dir`.
+pub(in crate::postgres) fn has_room(dir: &Path, bytes: u64) -> io::Result<bool> {
+    let disk = nix::sys::statvfs::statvfs(dir)?;
+    let in_bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
+    let reserve = (in_bytes(disk.blocks()) / 20).clamp(RESERVE.0, RESERVE.1);
+    Ok(in_bytes(disk.blocks_available()) >= reserve.saturating_add(bytes))
+}
+
+/// Copies a file under a temporary name. The copy gets the name `to` when it is synced and `check` has passed.
+pub(in crate::postgres) fn copy_durably(
+    from: &Path,
+    to: &Path,
+    check: impl FnOnce() -> io::Result<()>,
+) -> io::Result<()> {
+    let partial = to.with_file_name("copying");
+    let copy = || {
+        let mut options = OpenOptions::new();
+        options.write(true).create(true).truncate(true).mode(0o600);
+        let mut target = options.open(&partial)?;
+        io::copy(&mut File::open(from)?, &mut target)?;
+        target.sync_all()?;
+        check()?;
+        fs::rename(&partial, to)?;
+        sync_parent(to)
+    };
+    copy().inspect_err(|_| {
+        // If this fails, the next copy replaces the file.
+        let _ = fs::remove_file(&partial);
+    })
+}

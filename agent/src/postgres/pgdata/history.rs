@@ -4,6 +4,8 @@ use super::{file_mode, read_small, write_durably};
 use proto::wal::{Timeline, TimelineHistory};
 use std::fs;
 use std::io;
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
@@ -20,6 +22,25 @@ pub fn newest(data_dir: &Path) -> Option<(TimelineHistory, String)> {
     let since = modified.duration_since(UNIX_EPOCH).ok()?;
     let stamp = jiff::Timestamp::from_microsecond(i64::try_from(since.as_micros()).ok()?).ok()?;
     Some((history, iso(stamp)))
+}
+
+/// The history of one timeline; `None` if its file is missing, unreadable or malformed.
+pub(crate) fn of(data_dir: &Path, timeline: Timeline) -> Option<TimelineHistory> {
+    let text = read_small(&file(data_dir, timeline)).ok()??;
+    TimelineHistory::parse(timeline, &String::from_utf8_lossy(&text)).ok()
+}
+
+/// Replaces a history file.
+pub(crate) fn write(data_dir: &Path, history: &TimelineHistory) -> io::Result<()> {
+    let lines = history.switches.iter();
+    let text: String = lines
+        .map(|s| format!("{}\t{}\t{}\n", s.parent, s.switch, s.reason))
+        .collect();
+    write_durably(
+        &file(data_dir, history.timeline),
+        text.as_bytes(),
+        file_mode(data_dir),
+    )
 }
 
 /// Formats a time as in Patroni's `/history`: with six fractional digits, or none if they are zero.
@@ -50,8 +71,17 @@ const SKIPPED: &[u8] = b"1\t0/1\tthe number of this timeline was skipped\n";
 /// `pg_wal` or a history file could not be accessed.
 pub fn occupy(data_dir: &Path, above: Timeline) -> io::Result<()> {
     let mode = file_mode(data_dir);
-    for number in 2..=above.0 {
-        take(data_dir, Timeline(number), mode)?;
+    // A clone lacks the files of all earlier timelines. Flushing each would delay the promotion of an old cluster by
+    // seconds, and one that a crash leaves empty is still a placeholder.
+    let oldest = timelines(data_dir)?.into_iter().min();
+    for number in (2..=above.0).map(Timeline) {
+        if Some(number) < oldest {
+            let mut options = fs::File::options();
+            options.write(true).create_new(true).mode(mode);
+            options.open(file(data_dir, number))?.write_all(TAKEN)?;
+        } else {
+            take(data_dir, number, mode)?;
+        }
     }
     Ok(())
 }
@@ -69,7 +99,7 @@ fn take(data_dir: &Path, number: Timeline, mode: u32) -> io::Result<()> {
 pub(crate) fn prepare_for_archive(data_dir: &Path, number: Timeline) -> io::Result<()> {
     let path = file(data_dir, number);
     match read_small(&path)?.as_deref() {
-        None | Some(TAKEN) => write_durably(&path, SKIPPED, file_mode(data_dir)),
+        None | Some(TAKEN | b"") => write_durably(&path, SKIPPED, file_mode(data_dir)),
         Some(_) => Ok(()),
     }
 }

@@ -16,10 +16,11 @@ mod postmaster;
 #[cfg(test)]
 pub(super) mod scratch;
 mod state;
+pub(crate) mod unarchived;
 pub(crate) mod unreplayed;
 pub(crate) mod wal_end;
 
-pub(in crate::postgres) use files::sync_parent;
+pub(in crate::postgres) use files::{copy_durably, has_room, sync_parent};
 pub use files::{file_mode, remove_durably, write_durably};
 use garden_client::disk::read_small;
 pub(in crate::postgres) use postmaster::child_of_program;
@@ -27,7 +28,10 @@ pub(crate) use postmaster::parse_postmaster_pid;
 pub use postmaster::{
     PostmasterPid, is_alive, is_starting, read_postmaster_pid, running_postmaster,
 };
-pub use state::{DurableState, FoundState, KeptTime, STATE_FILE, read_state, save_state};
+pub use state::{
+    CLUSTER_FILE, DurableState, FoundState, KeptTime, STATE_FILE, read_cluster, read_state,
+    save_cluster, save_state,
+};
 
 use super::context::PgContext;
 use garden_client::disk::DISK_LIMIT;

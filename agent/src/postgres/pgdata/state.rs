@@ -3,6 +3,7 @@
 use super::files::{file_mode, write_durably};
 use crate::clock;
 use garden_client::disk::read_small;
+use proto::core::seen::Remembered;
 use proto::core::seen::{Led, TimePromised};
 use proto::ids::Epoch;
 use proto::time::MonoTime;
@@ -98,6 +99,28 @@ pub fn read_state(dir: &Path) -> FoundState {
 pub fn save_state(dir: &Path, state: &DurableState) -> io::Result<()> {
     let text = serde_json::to_string(state)?;
     write_durably(&dir.join(STATE_FILE), text.as_bytes(), file_mode(dir))
+}
+
+/// The name of the file that holds [`Remembered`]. It is separate from [`STATE_FILE`], so that a cut-off never waits for
+/// a write of it.
+pub const CLUSTER_FILE: &str = "garden.cluster";
+
+/// What the data directory remembers of the cluster; `None` if the file is missing or unreadable. It is then written
+/// again from etcd.
+pub fn read_cluster(dir: &Path) -> Option<Remembered> {
+    serde_json::from_slice(&read_small(&dir.join(CLUSTER_FILE)).ok()??).ok()
+}
+
+/// Writes [`CLUSTER_FILE`] atomically and durably.
+///
+/// # Errors
+/// The directory is missing, or the disk refuses the write.
+pub fn save_cluster(dir: &Path, state: &Remembered) -> io::Result<()> {
+    write_durably(
+        &dir.join(CLUSTER_FILE),
+        &serde_json::to_vec(state)?,
+        file_mode(dir),
+    )
 }
 
 #[cfg(test)]

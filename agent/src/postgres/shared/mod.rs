@@ -9,6 +9,7 @@ pub mod tool;
 
 use super::PgEvent;
 use super::conf::{ConfError, ConfState};
+use super::connect::same_number;
 use super::context::chain;
 use super::context::{PgContext, ProgramError};
 use super::pgdata;
@@ -80,6 +81,8 @@ pub(crate) struct Shared {
     pub filling: Arc<AtomicBool>,
     /// The newest timeline that a leader had, as far as the HA rules know.
     pub led: watch::Sender<Option<Timeline>>,
+    /// See [`proto::core::Standing::archive_off`].
+    pub archive_off: AtomicBool,
     /// The `recovery_target_timeline` of the running server; `None` means `latest`.
     pub course: watch::Sender<Option<Timeline>>,
     /// The WAL senders of the last sample, and whether each serves a member.
@@ -127,6 +130,7 @@ impl Shared {
         ConfState {
             upstream: follow.allowed(standby, promised),
             cut_off: standby && promised,
+            archive_off: standby && self.archive_off.load(Ordering::Relaxed),
             as_primary: wanted.as_primary,
             sync_names: wanted.sync_names().map(str::to_owned),
             generation: wanted.generation,
@@ -155,7 +159,15 @@ impl Shared {
 
     /// Writes the configuration; returns whether a file changed.
     pub async fn write_conf(&self, state: &ConfState) -> Result<bool, ConfError> {
+        if !matches!(self.process_set(), ProcessSet::Alive(_)) {
+            self.ctx.clashes.with(|found| found.asked = None);
+        }
+        let waited = same_number::ask_once(&self.ctx, &state.upstream).await;
         let _writer = self.files.lock().await;
+        // S19: a cut-off may have overtaken this write, and must not be undone.
+        if waited && self.promised() {
+            return Err(ConfError::CutOff);
+        }
         if !state.has_sync_names() {
             self.ctx.commit_proof.writes_empty();
         }
@@ -174,6 +186,7 @@ impl Shared {
             upstream: state.upstream.clone(),
             sync_names: state.sync_names.clone().unwrap_or_default(),
             as_primary: state.as_primary,
+            archive_off: state.cut_off || state.archive_off,
         }));
     }
 

@@ -76,6 +76,8 @@ pub(super) async fn facts(shared: &Shared, published: &Published) -> Facts {
         etcd,
         heard,
         reports,
+        now: crate::clock::wall(),
+        ..Facts::default()
     }
 }
 
@@ -163,11 +165,12 @@ struct Stage {
 }
 
 impl Journals {
-    /// Reads the journals that are out of date, for [`ASK_LIMIT`] at most, and finds the last change of leader.
+    /// Reads the journals that are out of date, for [`ASK_LIMIT`] at most, adds the receipts to `facts`, and finds the
+    /// last change of leader.
     pub(super) async fn last_change(
         &mut self,
         shared: &Shared,
-        facts: &Facts,
+        facts: &mut Facts,
     ) -> Option<LastChange> {
         self.0.retain(|name, _| facts.view.member(name).is_some());
         let me = shared.published().settings.me.clone();
@@ -202,10 +205,12 @@ impl Journals {
         self.0
             .extend(requests.join_all().await.into_iter().flatten());
         let entries = self.0.values().flat_map(|(_, entries)| entries);
-        receipt::last(&Sources {
+        let sources = Sources {
             view: &facts.view,
             entries: &entries.cloned().collect::<Vec<_>>(),
             documents: &documents,
-        })
+        };
+        facts.receipts = receipt::all(&sources);
+        receipt::last(&sources)
     }
 }

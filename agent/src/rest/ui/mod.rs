@@ -5,6 +5,7 @@
 mod change;
 mod collect;
 mod page;
+mod survey;
 
 use super::answer::Answer;
 use super::shared::Shared;
@@ -30,6 +31,7 @@ pub(super) struct Cache(Arc<Mutex<Cached>>);
 struct Cached {
     last: Option<Collection>,
     journals: Journals,
+    survey: survey::Survey,
 }
 
 #[derive(Clone)]
@@ -65,8 +67,9 @@ async fn current(shared: Arc<Shared>, cache: Cache) -> Option<Collection> {
     let collecting = tokio::spawn(async move {
         let began = clock::now();
         let published = shared.published();
-        let facts = collect::facts(&shared, &published).await;
-        let change = cached.journals.last_change(&shared, &facts).await;
+        let mut facts = collect::facts(&shared, &published).await;
+        cached.survey.complete(&shared, &mut facts).await;
+        let change = cached.journals.last_change(&shared, &mut facts).await;
         let page = Arc::new(Page::new(&published, &facts, change, clock::wall()));
         let ended = clock::now();
         cached

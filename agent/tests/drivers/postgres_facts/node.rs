@@ -179,6 +179,8 @@ pub const PRIMARY: ConfState = ConfState {
     bootstrap_trust: false,
     custom_recovery: None,
     keep_existing_recovery: false,
+    pauses_at_target: false,
+    archive_off: false,
 };
 
 pub async fn started_primary(name: &str, port: u16, state: &mut ProbeState) -> Node {

@@ -342,3 +342,41 @@ async fn tls_verifies_both_sides() {
     assert!(matches!(error, Some(EtcdError::Tls(_))), "{error:?}");
     std::fs::remove_dir_all(&dir).expect("clean up");
 }
+
+#[tokio::test]
+async fn a_client_with_a_certificate_logs_in_when_authentication_is_switched_on() {
+    let files = certificates(&scratch("late-login"));
+    let cluster = Cluster::launch(1, Some(&files));
+    let config = EtcdConfig {
+        cacert: Some(files.ca.clone()),
+        cert: Some(files.cert.clone()),
+        key: Some(files.key.clone()),
+        username: Some("root".into()),
+        password: Some(Secret::new("secret")),
+        ..cluster.config()
+    };
+    cluster.ready(&config).await;
+    let etcd = EtcdClient::open(&config, keyspace()).expect("fine");
+    commit(&etcd, "1").await;
+    let endpoints = etcd.endpoints();
+    let mut admin = endpoints
+        .client(&endpoints.current())
+        .await
+        .expect("a connection");
+    admin.user_add("root", "secret", None).await.expect("add");
+    admin.user_grant_role("root", "root").await.expect("grant");
+    admin.auth_enable().await.expect("enable");
+    etcd.read(PATIENCE).await.expect("a login, and the keys");
+}
+
+#[tokio::test]
+async fn etcd_depends_on_the_machine_that_has_its_majority() {
+    let cluster = Cluster::start(1).await;
+    let etcd = EtcdClient::open(&cluster.config(), keyspace()).expect("fine");
+    for (host, depends) in [("localhost", true), ("127.0.0.2", false)] {
+        let begin = Instant::now();
+        while etcd.depends_on(host).await != Some(depends) {
+            assert!(begin.elapsed() < PATIENCE, "{host}");
+        }
+    }
+}

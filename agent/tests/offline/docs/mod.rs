@@ -85,6 +85,10 @@ fn exit_codes_are_those_of_the_code() {
         ),
         (Exit::Usage, "the command line is invalid"),
         (
+            Exit::BootstrapFailed,
+            "the bootstrap has failed, and `garden.bootstrap_exit_status` is on; otherwise the code is 1",
+        ),
+        (
             Exit::LogLost,
             "a requested shutdown, but the last log records could not be written",
         ),

@@ -25,7 +25,11 @@ fn groups(text: &str) -> Vec<(String, Vec<Rule>)> {
         .expect("the list of the rules");
     let mut groups: Vec<(String, Vec<Rule>)> = Vec::new();
     let mut meaning = String::new();
-    for line in list.lines().map(str::trim) {
+    for line in list
+        .lines()
+        .map(str::trim)
+        .filter(|line| !line.starts_with("#["))
+    {
         if let Some(comment) = line.strip_prefix("/// ") {
             let space = if meaning.is_empty() { "" } else { " " };
             meaning = format!("{meaning}{space}{comment}");

@@ -166,3 +166,34 @@ async fn the_page_works_without_etcd() {
     let page = server.ask("GET", PAGE, None).await.body;
     assert!(page.contains("has not reached etcd") && !page.contains("gd-b"));
 }
+
+#[tokio::test]
+async fn a_page_of_another_site_cannot_change_the_cluster() {
+    let extra = (
+        "Access-Control-Allow-Origin".into(),
+        "https://ops.test".into(),
+    );
+    let server = Server::start(
+        config(|c| c.restapi.http_extra_headers.extend([extra])),
+        &[],
+        leader,
+    )
+    .await;
+    for (header, code) in [
+        ("Origin: https://evil.test\r\n", 403),
+        ("Origin: http://x\r\n", 403),
+        ("Origin: null\r\n", 403),
+        ("Sec-Fetch-Site: cross-site\r\n", 403),
+        ("Origin: https://ops.test\r\n", 400),
+        ("", 400),
+    ] {
+        let reply = server
+            .ask_with("POST", "/restart", header, Some(r#"{"<script>": 1}"#))
+            .await;
+        assert_eq!(reply.code, code, "{header}");
+        assert_eq!(
+            reply.header("content-security-policy"),
+            (code == 400).then_some("default-src 'none'; sandbox")
+        );
+    }
+}

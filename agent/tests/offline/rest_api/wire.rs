@@ -175,7 +175,13 @@ async fn the_journal_returns_the_requested_number_of_lines() {
     let memory = Memory::default();
     let (decision, _) = decide(&observation, &memory, &settings);
     for _ in 0..250 {
-        journal.record(&observation, &memory, &settings, &decision);
+        journal.record(
+            &observation,
+            &memory,
+            &settings,
+            &decision,
+            &Default::default(),
+        );
     }
     for (target, lines, first) in [
         ("/garden/journal", 200, 51),

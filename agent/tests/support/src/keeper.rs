@@ -103,6 +103,7 @@ impl Agent {
             length,
             modified,
             seq: record.seq,
+            unvouched: false,
         };
         self.etcd.keeper().adopt_record(record, held);
     }

@@ -230,6 +230,7 @@ impl Server {
         let (_, cluster) = watch::channel(Arc::default());
         let handle = serve(RestState {
             published: published_rx,
+            loader: None,
             requests: requests_tx,
             etcd: etcd.clone(),
             peers: Peers::new(&config.ctl).expect("client"),

@@ -339,6 +339,12 @@ fn nodes(lease: Duration) -> Vec<Row> {
             P::AllLost,
             seconds(2),
         ),
+        process(
+            "power-cut",
+            "SIGKILL of everything on all nodes, and of etcd",
+            P::PowerCut,
+            seconds(2),
+        ),
     ]
 }
 

@@ -20,8 +20,6 @@ pub enum DiskFault {
     StalledThenFailover,
 }
 
-/// The name of the file that fills the disk.
-const FILLER: &str = "filler";
 /// How much is written at a time.
 const PIECE: usize = 1 << 20;
 
@@ -33,11 +31,13 @@ impl DiskFault {
                     .member(Who::Primary)?
                     .disk()
                     .context("the member has no separate disk")?;
-                let file = disk.join(FILLER);
-                let mut filler =
-                    std::fs::File::create(&file).context("create the file that fills the disk")?;
+                let file = disks::fill(&disk, 0)?;
+                let mut filler = std::fs::File::options()
+                    .append(true)
+                    .open(&file)
+                    .context("open the file that fills the disk")?;
                 scene.held.files.push(file);
-                // Write until the disk is full, which is reported as an error.
+                // Also use root's reserve, so that removing a few files frees nothing. A full disk is reported as an error.
                 for piece in [PIECE, 4096] {
                     while filler.write_all(&vec![0; piece]).is_ok() {}
                 }

@@ -85,6 +85,15 @@ impl Trouble {
         matches!(self, Self::Disk(_))
     }
 
+    /// Whether the fault destroys data in etcd that an operator may have to replace.
+    pub fn needs_operator(self) -> bool {
+        use EtcdFault as E;
+        matches!(
+            self,
+            Self::Etcd(E::RecordGarbage | E::KeysGarbage | E::Wiped)
+        )
+    }
+
     /// Whether the fault needs two standbys. With one it is impossible, or the same as another fault.
     pub fn needs_two_standbys(self) -> bool {
         matches!(

@@ -209,12 +209,8 @@ async fn set_nofailover(cluster: &Cluster, member: usize, value: bool) -> Result
 }
 
 async fn resume(cluster: &Cluster, held: &mut Held) -> Result<()> {
-    let (_, output) = cluster.ctl(&["resume", SCOPE]).await?;
-    // The tool exits with 0 even if the member that it asked could not reach etcd. And if etcd did not respond, the
-    // pause may never have begun.
-    let resumed = ["Success", "Cluster is not paused"];
-    let resumed = resumed.iter().any(|text| output.contains(text));
-    ensure!(resumed, "resume: {output}");
+    // Not with the control tool, because the pause must also end while the primary's agent is down.
+    cluster.patch(serde_json::json!({ "pause": null })).await?;
     held.paused = false;
     Ok(())
 }

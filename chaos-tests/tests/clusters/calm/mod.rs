@@ -2,6 +2,8 @@
 //! replication client nor a query can hold up a switchover.
 
 mod postmaster;
+mod sessions;
+mod sites;
 mod stalls;
 mod standbys;
 mod switchovers;

@@ -283,8 +283,12 @@ fn settings_that_cannot_start_never_reach_the_primary() {
         }
         ensure!(postmasters(&cluster) == before, "a member was stopped");
 
-        // This error is detected only when PostgreSQL really starts.
-        set(&cluster, json!({"max_connections": 60, "ssl": "on"})).await?;
+        // With a passphrase command, this error is detected only when PostgreSQL really starts.
+        set(
+            &cluster,
+            json!({"max_connections": 60, "ssl": "on", "ssl_passphrase_command": "true"}),
+        )
+        .await?;
         fails(&cluster, &ROLL, "could not load server certificate").await?;
         let now = postmasters(&cluster);
         let stopped = now

@@ -1,6 +1,6 @@
 //! Containers and DHCP reuse addresses. A response counts only if it comes from the member that was asked.
 
-use super::{BEYOND_TTL, Fixture, PORTS, pg_hba, scene};
+use crate::networked::{BEYOND_TTL, Fixture, PORTS, pg_hba, scene};
 use anyhow::{Context, Result, ensure};
 use chaos_tests::netns::Cut;
 use chaos_tests::ports::Ports;

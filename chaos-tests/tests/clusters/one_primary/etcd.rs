@@ -1,19 +1,16 @@
 //! An etcd that is restored, slow or full.
 
-use super::{BEYOND_TTL, scene};
-use anyhow::{Context, Result, ensure};
+use crate::networked::{BEYOND_TTL, scene};
+use anyhow::{Context, ensure};
 use chaos_tests::etcd::QUOTA;
 use chaos_tests::netns::Cut;
-use chaos_tests::ports::{self, Ports};
+use chaos_tests::ports::Ports;
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, REST, SETTLE_LIMIT};
 use chaos_tests::{Builder, Fault, cluster_test, etcd_api, process};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::sleep;
 
 #[test]
 fn an_etcd_that_is_restored_under_running_agents_loses_no_synchronous_commit() {
@@ -80,15 +77,9 @@ fn a_full_etcd_and_a_standby_that_stops_leave_the_primary_running() {
 fn a_lost_leader_is_replaced_while_etcd_responds_slowly() {
     cluster_test("slow_etcd", async {
         let (ports, delay_ms) = (Ports::free_block()?, Arc::new(AtomicU64::new(0)));
-        let listener = TcpListener::bind(ports::loopback(0)).await?;
+        let relay = crate::relay::start(ports.etcd, delay_ms.clone()).await?;
         // Without `use_proxies` the agents would discover the address of the server, and bypass the relay.
-        let hosts = json!({ "etcd3": { "hosts": [listener.local_addr()?.to_string()], "use_proxies": true } });
-        let delay = delay_ms.clone();
-        tokio::spawn(async move {
-            while let Ok((client, _)) = listener.accept().await {
-                tokio::spawn(relay(client, ports.etcd, delay.clone()));
-            }
-        });
+        let hosts = json!({ "etcd3": { "hosts": [relay], "use_proxies": true } });
         let builder = Builder::from_environment()?
             .members(3)
             .etcds(1)
@@ -104,32 +95,4 @@ fn a_lost_leader_is_replaced_while_etcd_responds_slowly() {
         Fault::LoseNode(before.leader).inject(&cluster)?;
         cluster.settle(SETTLE_LIMIT).await.map(drop)
     });
-}
-
-/// Passes requests on at once, and every response after the delay.
-async fn relay(client: TcpStream, port: u16, delay_ms: Arc<AtomicU64>) -> Result<()> {
-    let server = TcpStream::connect(ports::loopback(port)).await?;
-    let ((mut requests, mut to_client), (mut responses, mut to_server)) =
-        (client.into_split(), server.into_split());
-    let (queue, mut delayed) = tokio::sync::mpsc::unbounded_channel::<(Instant, Vec<u8>)>();
-    let receive = async {
-        loop {
-            let mut bytes = Vec::with_capacity(1 << 16);
-            ensure!(responses.read_buf(&mut bytes).await? > 0, "closed");
-            let delay = Duration::from_millis(delay_ms.load(Ordering::Relaxed));
-            queue.send((Instant::now() + delay, bytes))?;
-        }
-    };
-    let deliver = async {
-        while let Some((at, bytes)) = delayed.recv().await {
-            sleep_until(at).await;
-            to_client.write_all(&bytes).await?;
-        }
-        Ok(())
-    };
-    tokio::select! {
-        sent = tokio::io::copy(&mut requests, &mut to_server) => Ok(sent.map(drop)?),
-        received = receive => received,
-        delivered = deliver => delivered,
-    }
 }

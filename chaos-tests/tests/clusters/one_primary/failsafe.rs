@@ -1,6 +1,6 @@
 //! A leader that is isolated from etcd may continue only while no other member can become the leader.
 
-use super::{BEYOND_TTL, Fixture, scene, scene_with};
+use crate::networked::{BEYOND_TTL, Fixture, scene, scene_with};
 use anyhow::{Result, ensure};
 use chaos_tests::mixed::Released;
 use chaos_tests::netns::Cut;

@@ -1,6 +1,6 @@
 //! The deadline at which the guardian process kills PostgreSQL must follow the leader's lease.
 
-use super::scene;
+use crate::networked::scene;
 use chaos_tests::operate::NOTICED;
 use chaos_tests::{Fault, store, wait};
 use serde_json::json;

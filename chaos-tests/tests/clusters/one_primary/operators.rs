@@ -1,6 +1,6 @@
 //! What an operator does about a member that is gone.
 
-use super::scene;
+use crate::networked::scene;
 use anyhow::ensure;
 use chaos_tests::operate::NOTICED;
 use chaos_tests::{Fault, wait};

@@ -1,6 +1,6 @@
 //! Faults after which etcd and a good candidate can reach each other, so writes must resume while the fault lasts.
 
-use super::{BEYOND_TTL, scene};
+use crate::networked::{BEYOND_TTL, scene};
 use chaos_tests::Fault;
 use chaos_tests::netns::Cut;
 use serde_json::{Value, json};

@@ -73,6 +73,11 @@ impl<'c> Host<'c> {
         let ports = self.cluster.ports();
         let (dir, postgres) = (member.dir.display(), &self.cluster.binaries().postgres);
         let mut text = text
+            // A dynamic setting is the same on all members, whose files are in different directories here.
+            .replace(
+                "command=pgbackrest --config=/etc/garden-agent/",
+                "command=pgbackrest --config=$(dirname $PWD)/",
+            )
             .replace(
                 "/etc/garden-agent/patroni.yml",
                 &member.config.display().to_string(),
@@ -280,6 +285,7 @@ impl<'c> Host<'c> {
         match *action {
             "stop" => end_agent(member).await,
             "start" => member.start(),
+            "is-active" => member.agent().map(drop).context("the agent has exited"),
             "reload" => member.signal_agent(Signal::SIGHUP),
             "restart" => {
                 end_agent(member).await?;

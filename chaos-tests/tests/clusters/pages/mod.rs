@@ -230,6 +230,12 @@ async fn restore(cluster: &Cluster) -> Result<()> {
         .sql("SELECT count(*) FROM orders")
         .await?;
     ensure!(rows == "1000", "{rows} rows came back");
+    crate::doctor::reports(
+        cluster,
+        0,
+        &[("OK", "no member reports a failure of WAL archiving")],
+    )
+    .await?;
     Ok(())
 }
 

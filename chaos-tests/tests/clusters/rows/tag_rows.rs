@@ -126,6 +126,10 @@ async fn priority_decides_between_equals(cluster: &Cluster) -> Result<()> {
         "the higher priority wins: {}",
         name(after.leader)
     );
+    cluster
+        .member(2)?
+        .logs("node4 has equally tolerable WAL position and priority 2")
+        .await?;
     // The source of this member is a standby of the new leader now.
     let leader = cluster.member(3)?;
     for index in [1, 2] {

@@ -61,6 +61,11 @@ fn each_node_is_upgraded_and_downgraded_under_load() {
         steps::switchover(&cluster, &writer, &first, None).await?;
 
         for to in [PRESENT, RELEASED] {
+            // Each version finds on the disks what a failover of the other version has left there.
+            let now = cluster.steady(steps::REST, SETTLE_LIMIT).await?;
+            steps::lose_leader(&cluster, &writer, &now).await?;
+            steps::return_node(&cluster, &writer, now.leader).await?;
+            cluster.steady(steps::REST, SETTLE_LIMIT).await?;
             replace_agents(&cluster, &writer, to).await?;
             tools_agree(&cluster, &released).await?;
             replace_guardians(&cluster, &writer, to).await?;

@@ -2,7 +2,7 @@
 
 use super::super::mutation::Mutation;
 use super::super::postgres::Run;
-use super::super::world::{Node, World};
+use super::super::world::World;
 use crate::trace::Tag;
 use proto::core::seen::ControlState;
 use proto::dcs::txn::{Compare, Op, Txn};
@@ -58,15 +58,15 @@ impl World {
         before: Option<&LeaseRecord>,
         now: &LeaseRecord,
     ) {
-        let knows = |node: &Node| {
-            let seen = node.agent.as_ref().map(|a| a.m.epoch_seen.0);
-            seen >= Some(self.checks.highest_epoch)
-        };
-        if before.is_none() && !self.nodes.iter().all(knows) {
-            // The lease record was lost, so the epoch (leadership term) may go back: the members that know it may be
-            // unreachable.
+        if before.is_none() && by.is_some_and(|n| !self.remembers_an_epoch(n)) {
+            // A member that has never stored an epoch cannot know that there was one.
             self.checks.highest_epoch =
                 self.checks.highest_epoch.min(now.epoch.0.saturating_sub(1));
+        }
+        if let Some(n) = by.filter(|_| {
+            before.is_some_and(|b| b.epoch < now.epoch && b.epoch.0 <= self.checks.restored_after)
+        }) {
+            self.claimed_a_restored_record(n);
         }
         // After a restore of etcd, a write that does not change the leader keeps the restored, older epoch.
         let repeats = self.checks.restored && before.is_some_and(|b| b.epoch == now.epoch);
@@ -83,6 +83,9 @@ impl World {
         if now.epoch.0 > self.checks.highest_epoch {
             self.checks.highest_epoch = now.epoch.0;
             self.checks.epochs += 1;
+            self.checks.taken_from = before
+                .filter(|b| b.state == RecordState::Held)
+                .map(|b| b.owner.clone());
             let fenced = txn
                 .when
                 .iter()

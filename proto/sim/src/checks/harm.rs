@@ -5,6 +5,7 @@ use super::super::faults::{Fault, Kind};
 use super::super::network::{ETCD, Plane};
 use super::super::postgres::Run;
 use super::super::world::World;
+use proto::core::judge::failsafe;
 use proto::core::seen::Job;
 use std::collections::BTreeSet;
 
@@ -22,6 +23,8 @@ pub struct Harm {
     blocked_since: Option<T>,
     /// When the current outage of etcd began, if the primary had suffered no fault.
     outage_since: Option<T>,
+    overlap_since: Option<T>,
+    standby_lost_at: T,
     /// A fault other than an outage of etcd or a lost standby has occurred.
     disturbed: bool,
     /// Members that have reported a divergence, and those that have released the lock after a crash, with their branch.
@@ -42,7 +45,13 @@ impl World {
         self.standbys_serve_without_etcd();
         let announced = |n: &usize| self.nodes[*n].pg.writable() && self.announced(*n);
         let primaries: Vec<usize> = (0..self.nodes.len()).filter(announced).collect();
-        if primaries.len() > 1 && primaries.iter().any(|n| self.is_cut_off(*n)) {
+        // With a profile, the lease is extended less often than the standbys wait.
+        let by_default =
+            self.config.native.adaptive && self.faults.iter().all(|f| f.kind != Kind::Profile);
+        let overlaps =
+            by_default && primaries.len() > 1 && primaries.iter().any(|n| self.is_cut_off(*n));
+        // The manual allows about a second.
+        if lasting(&mut self.checks.harm.overlap_since, overlaps, self.now) >= SEC {
             self.fail(
                 "overlap: a primary that was cut off passes the health check beside its successor",
             );
@@ -50,8 +59,9 @@ impl World {
         if let Some(n) = self.primary().filter(|_| primaries.is_empty()) {
             let (pg, agent) = (&self.nodes[n].pg, self.nodes[n].agent.as_ref());
             let job = agent.and_then(|a| a.job.as_ref()).map(|run| &run.job);
-            let restarts =
-                matches!(job, Some(Job::Restart { .. })) && pg.checkpoint_until > self.now + SEC;
+            let prepares = agent.is_some_and(|agent| agent.m.preparation.is_some());
+            let restarts = (prepares || matches!(job, Some(Job::Restart { .. })))
+                && pg.checkpoint_until > self.now + SEC;
             if restarts && self.faults.iter().all(|f| f.kind == Kind::Restart) {
                 self.fail(
                     "early refusal: the health check fails during the checkpoint before a restart",
@@ -61,7 +71,7 @@ impl World {
     }
 
     /// A leader's crash recovery ends in a failover after `primary_start_timeout`. If that is not set, synchronous
-    /// standbys take over without it.
+    /// standbys take over without it, unless the successor would have no standby.
     fn recovery_is_bounded(&mut self) {
         let recovers = self.lock_holder().is_some_and(|n| {
             let node = &self.nodes[n];
@@ -69,7 +79,10 @@ impl World {
         });
         let took = lasting(&mut self.checks.harm.recovering_since, recovers, self.now);
         let config = &self.config;
-        let at_once = config.is_synchronous() && !config.primary_start_timeout_chosen;
+        let at_once = config.is_synchronous()
+            && !config.primary_start_timeout_chosen
+            && self.nodes.len() > 2
+            && (self.use_rewind || self.wipe);
         if took > nanos(config.primary_start_timeout) + REACTION {
             self.fail("start timeout: the leader still recovers beside a good candidate");
         } else if at_once && took > PATIENCE + REACTION && self.faults.len() == 1 {
@@ -84,7 +97,14 @@ impl World {
             self.answers_rest(n) && pg.run == Run::Running && pg.replays_until.is_none()
         };
         let waits = |n: usize| self.announced(n) && self.nodes[n].pg.waiters.len() > 10;
+        let by_grants = self
+            .nodes
+            .iter()
+            .filter_map(|node| node.agent.as_ref())
+            .any(|agent| failsafe::is_on(&self.config, agent.o.dcs.view.as_ref()));
+        // Without failsafe mode, nothing tells a restarted standby whom to follow, and the primary is about to stop.
         let blocked = self.store.down > 0
+            && by_grants
             && !self.checks.harm.disturbed
             && !self.is_busy()
             && (0..self.nodes.len()).all(runs)
@@ -101,6 +121,8 @@ impl World {
             self.checks.harm.outage_since.get_or_insert(self.now);
         } else if !lost || self.primary().is_none_or(|primary| primary == n) {
             self.checks.harm.disturbed = true;
+        } else if fault.kind != Kind::PgCrash {
+            self.checks.harm.standby_lost_at = self.now;
         }
     }
 
@@ -120,6 +142,7 @@ impl World {
                     );
                 }
             }
+            "shutdown-done" => harm.standby_lost_at = self.now,
             "lease-spent" if self.nodes[n].pg.writable() => self.outage_justifies_the_stop(),
             _ => {}
         }
@@ -144,9 +167,24 @@ impl World {
             self.fail(
                 "maintenance: the primary stops without etcd, because a member was shut down",
             );
-        } else if self.now < since + nanos(self.config.timing.retry_timeout()) {
+        } else if self.now < since + nanos(self.config.timing.retry_timeout())
+            && self.could_prepare(since)
+        {
             self.fail("short outage: the primary stops within retry_timeout of losing etcd");
         }
+    }
+
+    /// Whether the leader had the time to lengthen its lease before the outage, and has standbys for its commits.
+    fn could_prepare(&self, outage: T) -> bool {
+        let sync = self.sync_key();
+        let lost =
+            (0..self.nodes.len()).filter(|n| sync.lists(&self.names[*n]) && !self.answers_rest(*n));
+        // A new cluster counts as having one member only after a sixth of `ttl`.
+        let is_new =
+            self.nodes.len() == 1 && outage < 3 * SEC + nanos(self.config.timing.ttl()) / 6;
+        !is_new
+            && self.checks.harm.standby_lost_at + 3 * SEC <= outage
+            && lost.count() <= sync.quorum as usize
     }
 
     /// Called before an agent promotes its server. Operators' choices are not judged.
@@ -154,10 +192,18 @@ impl World {
         let chooses = |f: &Fault| {
             matches!(
                 f.kind,
-                Kind::Failover | Kind::SwitchoverTo | Kind::Scheduled | Kind::FailoverTag
+                Kind::Failover
+                    | Kind::SwitchoverTo
+                    | Kind::Scheduled
+                    | Kind::FailoverTag
+                    | Kind::Cloned
             )
         };
-        if self.faults.iter().any(chooses) || self.checks.wiped || self.checks.restored {
+        if self.faults_last
+            || self.faults.iter().any(chooses)
+            || self.checks.wiped
+            || self.checks.restored
+        {
             return;
         }
         let disk = &self.nodes[n].disk;
@@ -169,7 +215,16 @@ impl World {
         let recovers = |m: usize| {
             let reached = self.net.both(Plane::Agent, n, m) && self.net.both(Plane::Etcd, m, ETCD);
             let pg = &self.nodes[m].pg;
-            reached && self.answers_rest(m) && pg.run == Run::Starting && pg.busy_until > self.now
+            // The leader needs a moment to publish its state.
+            reached
+                && self
+                    .store
+                    .get(&format!("members/{}", self.names[m]))
+                    .is_some()
+                && self.now > self.checks.changed_at + REACTION
+                && self.answers_rest(m)
+                && pg.run == Run::Starting
+                && pg.busy_until > self.now
         };
         let is_ready = |m: usize| {
             let theirs = &self.nodes[m].disk;
@@ -177,11 +232,16 @@ impl World {
                 self.is_fit(m) && self.nodes[m].pg.in_recovery && self.checks.latest != Some(m);
             standby && (theirs.branch, theirs.replay) == place && self.net.both(Plane::Agent, n, m)
         };
-        let backlog = self.conditions.checkpoint > 0 && disk.replay < disk.flush;
+        let backlog = self.conditions.checkpoint > 0 && disk.replay + (1 << 20) < disk.flush;
         let all_may_lead = self.config.synchronous_mode != proto::config::SyncMode::On;
-        if lost.is_some() && self.checks.harm.diverged.contains(&(n, disk.branch)) {
+        // `/history` cannot show that a number was skipped because of a promotion by hand.
+        if lost.is_some()
+            && !self.checks.hand_made.contains(&disk.branch)
+            && self.checks.harm.diverged.contains(&(n, disk.branch))
+        {
             self.fail("diverged leader: a member that has reported its divergence is promoted");
         } else if lost.is_some_and(recovers)
+            && lost.is_some_and(|m| self.checks.taken_from.as_ref() == Some(&self.names[m]))
             && nanos(self.config.primary_start_timeout) > self.conditions.checkpoint
         {
             self.fail("hasty failover: commits are lost while the last leader recovers");

@@ -6,6 +6,8 @@ mod restored;
 mod settled;
 mod writes;
 
+pub use writes::is_clear_cut;
+
 use super::clock::{SEC, T, nanos};
 use super::network::{CLIENT, Plane};
 use super::postgres::Branch;
@@ -49,6 +51,12 @@ pub struct Checks {
     pub restored: bool,
     /// The last epoch before the restore.
     restored_after: u64,
+    /// The owner of the unreleased `/record` that the last claim has replaced. An expired `/leader` looks like a released one.
+    taken_from: Option<proto::ids::MemberName>,
+    /// The members whose disks remembered the last state when etcd was restored.
+    informed: BTreeSet<usize>,
+    /// When a fault last began or ended.
+    pub changed_at: T,
     /// A member could not detect that etcd was restored from a snapshot.
     pub forgotten: bool,
     /// An operator has taken a member out of `/failsafe`.
@@ -62,6 +70,9 @@ pub struct Checks {
     pub acks: u64,
     pub strict_acks: u64,
     pub epochs: u64,
+    /// When the last commit was acknowledged, and the longest time between two.
+    acked_at: T,
+    pub longest_pause: T,
 }
 
 impl Checks {
@@ -142,35 +153,28 @@ impl World {
         unaware && (waited || !native)
     }
 
-    /// Called when an agent starts. While the lease record is unreadable only agents remember the epoch, so a restart
-    /// loses it.
+    /// Called when an agent starts.
     pub fn agent_began(&mut self, n: usize) {
         self.agent_is_back(n);
-        let past = self
-            .record()
-            .is_none_or(|r| r.epoch.0 <= self.checks.restored_after);
-        if self.checks.restored && past {
-            self.past_is_forgotten();
-        }
         if self.checks.left_alone.remove(&n) {
             self.checks.by_hand.insert(n, self.now);
         }
-        if self.record().is_none() {
-            self.checks.highest_epoch = 0;
-        }
     }
 
-    /// Called when an operator has deleted a key.
+    /// Called when an operator has deleted a key. The members wait out a deleted `/record`, if they have seen one. A
+    /// `/leader` that has taken its place has only Patroni's guarantees.
     pub fn key_taken(&mut self) {
-        let lock = ["record", "leader"]
-            .iter()
-            .any(|key| self.store.get(key).is_some());
-        let writable = self.nodes.iter().any(|node| node.pg.writable());
-        // `/leader` alone is too weak a lock in two cases: the primary's machine was cloned, or etcd was restored and
-        // names another leader.
-        let weak = self.checks.restored || self.nodes.iter().any(|node| node.is_copy);
-        let lock = lock && !(weak && self.store.get("record").is_none());
-        self.checks.lease_broken |= !lock && writable;
+        let has = |key| self.store.get(key).is_some();
+        let remembers = |node: &crate::world::Node| {
+            node.disk
+                .remembered
+                .as_ref()
+                .is_some_and(|known| known.record.is_some())
+        };
+        let waits = self.nodes.iter().all(remembers);
+        // After a restore `/leader` may name another member than the primary.
+        let lock = has("record") || (!self.checks.restored && (waits || has("leader")));
+        self.checks.lease_broken |= !lock && self.nodes.iter().any(|node| node.pg.writable());
     }
 
     // --- writable servers -------------------------------------------------------------------------
@@ -358,6 +362,8 @@ impl World {
         }
         self.commits[commit].acked = true;
         self.checks.acks += 1;
+        let pause = self.now - std::mem::replace(&mut self.checks.acked_at, self.now);
+        self.checks.longest_pause = self.checks.longest_pause.max(pause);
         // Synchronous mode is in effect if both the primary and etcd have it enabled.
         let strict = self.config.is_synchronous() && self.sync_key().is_active();
         if !strict || self.checks.forgotten || self.excused(n) || self.is_stranger(n) {

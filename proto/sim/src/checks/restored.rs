@@ -2,6 +2,8 @@
 
 use super::super::etcd::Store;
 use super::super::world::World;
+use crate::clock::SEC;
+use crate::network::{ETCD, Plane};
 use proto::dcs::RecordState;
 
 impl World {
@@ -18,7 +20,7 @@ impl World {
             let view = node.agent.as_ref().and_then(|a| a.o.dcs.view.as_ref());
             let epoch = view.and_then(|view| Some(view.record.as_ref()?.record.epoch));
             let seen = (epoch, view.and_then(|view| view.sync.modified));
-            // An agent that starts later is checked at its start.
+            // An agent that starts later is checked when it takes the lock.
             node.agent.is_none() || (node.stalled == 0 && seen == last)
         });
         if !informed || !native(snapshot) || !native(&self.store) {
@@ -26,26 +28,60 @@ impl World {
         } else {
             self.trace.reach("restore-noticed");
         }
+        let stored = |n: &usize| {
+            self.nodes[*n]
+                .disk
+                .remembered
+                .as_ref()
+                .is_some_and(|known| {
+                    (known.record.as_ref().map(|r| r.epoch), known.sync.modified) == last
+                })
+        };
+        self.checks.informed = (0..self.nodes.len()).filter(stored).collect();
         self.checks.restored = true;
         self.checks.restored_after = self.checks.highest_epoch;
     }
 
-    /// A former leader that takes the lock in an emptied etcd learns of later leaders only from members that have a key
-    /// there (`docs/explanation/guarantees.md`).
+    pub(super) fn remembers_an_epoch(&self, n: usize) -> bool {
+        let known = self.nodes[n]
+            .agent
+            .as_ref()
+            .and_then(|agent| agent.o.remembered.as_ref());
+        known.is_some_and(|known| known.epoch.0 > 0)
+    }
+
+    /// Whether `m` remembers the cluster, and `n` has had the time to ask it.
+    fn can_tell(&self, m: usize, n: usize) -> bool {
+        let reached =
+            self.net.both(Plane::Agent, n, m) && self.answers_rest(m) && self.nodes[m].stalled == 0;
+        let known = self.nodes[n]
+            .disk
+            .remembered
+            .as_ref()
+            .is_some_and(|known| known.address(&self.names[m]).is_some());
+        self.remembers_an_epoch(m)
+            && (m == n || (known && reached && self.now > self.checks.changed_at + 5 * SEC))
+    }
+
+    /// A restore goes unnoticed only if no member that remembers the later state responds.
+    pub(super) fn claimed_a_restored_record(&mut self, n: usize) {
+        let tells = |m: &usize| self.can_tell(*m, n) && self.net.both(Plane::Etcd, *m, ETCD);
+        if self.checks.restored && !self.checks.informed.iter().any(tells) {
+            self.past_is_forgotten();
+        }
+    }
+
+    /// A former leader that takes the lock in an emptied etcd learns of later leaders only from members that respond
+    /// (`docs/explanation/guarantees.md`).
     pub fn took_leader_key(&mut self, n: usize) {
         if !self.checks.wiped || self.store.get("initialize").is_some() {
             return;
         }
         let timeline = |m: usize| self.branches[self.nodes[m].disk.branch].tli;
-        let has_key = |m: &usize| {
-            self.store
-                .get(&format!("members/{}", self.names[*m]))
-                .is_some()
-        };
         let later: Vec<usize> = (0..self.nodes.len())
             .filter(|m| timeline(*m) > timeline(n))
             .collect();
-        if !later.is_empty() && !later.iter().any(has_key) {
+        if !later.is_empty() && !later.iter().any(|m| self.can_tell(*m, n)) {
             self.commits.iter_mut().for_each(|c| c.strict = false);
         }
     }

@@ -10,7 +10,7 @@ use proto::dcs::RecordState;
 
 /// Whether the fault disables a machine or a link completely, or does not hinder commits. While any other fault lasts,
 /// a leader may be alive and unable to commit.
-fn is_clear_cut(kind: Kind) -> bool {
+pub fn is_clear_cut(kind: Kind) -> bool {
     use Kind::*;
     let machine = [PowerLoss, Shutdown, AgentCrash, NodeFreeze, AgentFreeze];
     let links = [Isolate, CutAfterWrite, CutEtcd, CutAgents, CutPg, FlapPg];
@@ -46,7 +46,16 @@ impl World {
         if spared.is_some_and(|n| !self.nodes[n].pg.writable()) {
             self.fail("L5: etcd is full, and the primary has stopped");
         }
-        let excused = self.is_busy() || self.standby_leader().is_some() || self.lock_is_occupied();
+        // PostgreSQL stops waiting for its last standby only when an immediate checkpoint has ended.
+        let lingers = self.nodes.iter().any(|node| {
+            let prepares = node
+                .agent
+                .as_ref()
+                .is_some_and(|agent| agent.m.preparation.is_some());
+            prepares && node.pg.shown.is_empty() && node.pg.checkpoint_until > self.now
+        });
+        let excused =
+            lingers || self.is_busy() || self.standby_leader().is_some() || self.lock_is_occupied();
         if excused || !self.faults_are_clear_cut() || !self.has_good_candidate() {
             self.checks.writes_due_from = self.now;
         }
@@ -109,7 +118,7 @@ impl World {
     }
 
     /// Whether the member's agent and PostgreSQL run, and it reaches etcd.
-    pub(super) fn is_fit(&self, n: usize) -> bool {
+    pub fn is_fit(&self, n: usize) -> bool {
         let node = &self.nodes[n];
         let stays = node.agent.as_ref().is_some_and(|a| !a.o.wishes.shutdown);
         let runs = node.pg.run == Run::Running && node.disk.dir == DataDir::Initialised;
@@ -160,13 +169,29 @@ impl World {
         let sync = self.sync_key();
         let votes = |m: &&usize| sync.lists(&self.names[**m]) && !self.nodes[**m].tags.nofailover();
         let has_everything = match self.config.is_synchronous() && sync.is_active() {
-            true => votes(&&n) && fit.iter().filter(votes).count() > sync.quorum as usize,
-            false => !self.exceeds_the_maximum_lag(n),
+            true => votes(&&n) && fit.iter().filter(votes).count() > self.votes_needed(),
+            false => !self.exceeds_the_maximum_lag(n) && !self.has_diverged(n),
         };
         !self.nodes[n].tags.nofailover()
             && !self.is_unknown_to_the_leader(n)
             && !(0..self.nodes.len()).any(ahead)
             && has_everything
+    }
+
+    fn votes_needed(&self) -> usize {
+        let sync = self.sync_key();
+        let all = if self.config.use_slots {
+            0
+        } else {
+            sync.standbys.len().saturating_sub(1)
+        };
+        all.max(sync.quorum as usize)
+    }
+
+    /// Whether the member has WAL that the last primary lacked.
+    pub fn has_diverged(&self, n: usize) -> bool {
+        let (disk, last) = (&self.nodes[n].disk, self.branches.len() - 1);
+        !self.holds(last, self.branches[last].end, (disk.branch, disk.flush))
     }
 
     fn exceeds_the_maximum_lag(&self, n: usize) -> bool {
@@ -195,6 +220,14 @@ impl World {
         // With `failsafe_mode: true` a member is removed from `/failsafe` when its member key expires.
         let was_chosen = self.first_doc.get("failsafe_mode") == Some(&true.into())
             || self.faults.iter().any(|f| f.kind == Kind::FailsafeMode);
-        unlisted && !released && (chosen || was_chosen || (is_new && list.len() > 1))
+        let renamed = |name: &proto::ids::MemberName| {
+            crate::shell::index_of(name)
+                .is_some_and(|m| self.names[m] != *name && self.answers_rest(m))
+        };
+        let all_renamed = list.len() > 1 && list.keys().all(renamed);
+        unlisted
+            && !all_renamed
+            && (chosen || !released)
+            && (chosen || was_chosen || (is_new && list.len() > 1))
     }
 }

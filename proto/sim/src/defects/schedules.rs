@@ -1,8 +1,8 @@
-//! For each open defect, the fewest faults that show it.
+//! For each open or fixed defect, the fewest faults that show it.
 
 use crate::clock::{MS, SEC};
 use crate::faults::Kind::*;
-use crate::run::presets::{DEFAULTS, SHORT_START};
+use crate::run::presets::{DEFAULTS, SHORT_START, USUAL};
 use crate::run::{Plan, Shape};
 
 /// The members of [`Plan::written`].
@@ -116,7 +116,7 @@ pub fn leader_lost_in_a_bulk_load() -> Plan {
 
 pub fn killed_backend() -> Plan {
     large(Plan::written(
-        trio("quorum"),
+        Shape::of(&USUAL, 3, "quorum"),
         &[(BackendKilled, LEADER, 0, 1)],
     ))
 }
@@ -128,7 +128,8 @@ pub fn restart_of_a_large_primary() -> Plan {
 pub fn switchover_with_a_backlog() -> Plan {
     let faults = [
         (ReplayLag, FIRST, 0, 120_000),
-        (Switchover, LEADER, 1_000, 1),
+        (BulkLoad, LEADER, 0, 500),
+        (Switchover, LEADER, 4_000, 1),
     ];
     large(Plan::written(trio("quorum"), &faults))
 }

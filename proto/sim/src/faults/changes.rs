@@ -67,7 +67,7 @@ impl World {
         if !begins && !self.nodes[n].powered && self.leader().is_ok() {
             self.trace.reach("disk-replaced");
             let node = &mut self.nodes[n];
-            node.lost_cut_off = node.lost_cut_off.max(node.disk.promised);
+
             node.disk = crate::postgres::Disk::empty();
         }
         self.power(n, begins);

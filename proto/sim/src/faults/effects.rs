@@ -65,6 +65,9 @@ impl World {
                 if begins {
                     if let Some(agent) = node.agent.as_mut() {
                         agent.o.wishes.shutdown = true;
+                        if n % 2 == 1 {
+                            agent.o.wishes.urgency = proto::core::seen::Urgency::Awaited;
+                        }
                     }
                     self.decide(n);
                 } else {

@@ -249,9 +249,7 @@ impl World {
             )
         });
         self.checks.writes_due_from = self.now;
-        if !begins && fault.lasts > 12 * SEC {
-            self.request_is_seen_late();
-        }
+        self.checks.changed_at = self.now;
         self.watch_full_etcd(&fault, node, begins);
         self.apply(&fault, node, other, begins);
         self.relink();

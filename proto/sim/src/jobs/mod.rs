@@ -113,6 +113,7 @@ impl World {
         agent.o.postgres = local;
         let Some(run) = agent.job.take() else { return };
         agent.o.job = None;
+        agent.o.note_files_after(&run.job);
         agent.o.finished = Some(Finished {
             id: JobId(run.id),
             job: run.job,
@@ -338,7 +339,7 @@ impl World {
         let course = self.course(n).filter(|_| standby);
         self.start_postgres(n, standby, conf.sync_names.clone(), conf.upstream.clone())?;
         self.nodes[n].pg.target = course;
-        self.agent(n).applied = conf;
+        self.applied(n, conf);
         if let Some(job) = self.agent(n).o.job.as_mut() {
             job.phase = proto::core::seen::Phase::Starting;
         }
@@ -469,7 +470,7 @@ impl World {
         if !self.reload(n, &conf.sync_names, &conf.upstream) {
             return self.failed_job(n, "the reload was not seen");
         }
-        self.agent(n).applied = conf;
+        self.applied(n, conf);
         self.end_job(n, JobEnd::Done);
     }
 }

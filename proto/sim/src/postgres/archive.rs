@@ -14,9 +14,9 @@ impl World {
         self.archived_wal.insert(disk.branch, disk.flush);
     }
 
-    /// Whether `restore_command` is set. A cut-off clears it.
+    /// Whether `restore_command` is set.
     pub(super) fn restores(&self, n: usize) -> bool {
-        self.archives && self.nodes[n].disk.promised.is_none()
+        self.archives && !self.nodes[n].pg.archive_off
     }
 
     /// A standby that does not stream replays the archived WAL of its timeline, up to where an archived timeline forks.
@@ -34,7 +34,17 @@ impl World {
             self.tell(n, crate::trace::Tag::Pg, || {
                 format!("restores WAL up to {end}")
             });
-            self.nodes[n].pg.restored_under = self.lock_holder();
+            // The agent cannot prevent a restore before it knows the leader, or during the reload that turns the archive off.
+            let could_prevent = |leader: &usize| {
+                self.nodes[n].agent.as_ref().is_some_and(|agent| {
+                    let reloads = agent.job.is_some()
+                        && agent.standing.as_ref().is_some_and(|s| s.archive_off);
+                    let view = agent.o.dcs.view.as_ref().filter(|_| agent.o.dcs.confirmed);
+                    !reloads
+                        && view.is_some_and(|view| view.leader_name() == Some(&self.names[*leader]))
+                })
+            };
+            self.nodes[n].pg.restored_under = self.lock_holder().filter(could_prevent);
             let disk = &mut self.nodes[n].disk;
             (disk.flush, disk.replay, disk.restored_to) = (end, end, end);
         }

@@ -19,7 +19,10 @@ impl World {
             return 0;
         }
         let begins = pg.checkpoint_until.max(self.now);
-        let last = pg.checkpoint_began.replace(begins);
+        let last = pg
+            .checkpoint_began
+            .replace(begins)
+            .filter(|_| !self.conditions.saturated);
         pg.checkpoint_until =
             begins + last.map_or(full, |last| full.min((begins - last) / WRITE_SPEED));
         self.trace.reach("long-checkpoint");
@@ -73,6 +76,7 @@ impl World {
             parsed: old.parsed,
             upstream: old.upstream,
             target: old.target,
+            archive_off: old.archive_off,
             ..Pg::new()
         };
         let took = self.rng.u64(100..400) * MS + self.begin_recovery(n);

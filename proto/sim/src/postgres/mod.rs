@@ -54,6 +54,8 @@ pub struct Pg {
     pub upstream: Upstream,
     /// The numeric `recovery_target_timeline`. The standby follows no source to another timeline.
     pub target: Option<u32>,
+    /// The loaded configuration lacks `restore_command`.
+    pub archive_off: bool,
     pub conn: Option<u32>,
     /// Since when the WAL receiver has been connecting. It waits for ever if the source never responds.
     pub hanging: Option<T>,
@@ -113,6 +115,7 @@ impl Pg {
             names_gen: 0,
             upstream: Upstream::None,
             target: None,
+            archive_off: false,
             conn: None,
             hanging: None,
             hangs_on: None,
@@ -180,6 +183,7 @@ pub struct Disk {
     pub promised: Option<Epoch>,
     pub wal_epoch: Epoch,
     pub led: Option<Led>,
+    pub remembered: Option<Box<proto::core::seen::Remembered>>,
     pub time_promised: TimePromised,
     pub slots: Vec<slots::Slot>,
 }
@@ -204,6 +208,7 @@ impl Disk {
             promised: None,
             wal_epoch: Epoch(0),
             led: None,
+            remembered: None,
             time_promised: TimePromised::Unknown,
             slots: Vec::new(),
         }
@@ -410,6 +415,7 @@ impl World {
         self.nodes[n].pg.replays_until = None;
         if std::mem::take(&mut self.nodes[n].pg.by_hand) {
             self.checks.hand_made.insert(self.branches.len() - 1);
+            self.checks.by_hand.insert(n, self.now);
         }
         self.archive_history(branch);
         self.append(n, RECORD);

@@ -75,6 +75,9 @@ impl World {
             led: disk.led,
             time_promised: disk.time_promised,
             awaits_approval: false,
+            recovers: node.pg.run == Run::Starting
+                && !disk.signal
+                && disk.state != ControlState::ShutDown,
         }
     }
 
@@ -192,7 +195,7 @@ impl World {
                     sync_state: "async".into(),
                     write_lsn: flush,
                     flush_lsn: flush,
-                    replay_lsn: flush,
+                    replay_lsn: flush.min(Lsn(self.nodes[c.standby].disk.replay)),
                     ..WalSender::default()
                 };
                 (at.unwrap_or(usize::MAX), row)

@@ -326,7 +326,7 @@ impl World {
     }
 
     /// The position that the synchronous standbys have confirmed; `None` if there are too few. A standby that
-    /// reconnects before its old walsender has noticed counts once: its slot admits only one walsender.
+    /// reconnects before its old walsender has noticed counts twice, unless its slot admits only one walsender.
     fn released_to(&self, primary: usize, names: &ParsedNames) -> Option<u64> {
         let count = usize::try_from(names.count).unwrap_or(0);
         // The standby, its place in `synchronous_standby_names`, and its WAL position.
@@ -338,7 +338,10 @@ impl World {
             let Some(at) = names.names.iter().position(listed) else {
                 continue;
             };
-            match found.iter_mut().find(|(of, ..)| *of == conn.standby) {
+            match found
+                .iter_mut()
+                .find(|(of, ..)| *of == conn.standby && self.config.use_slots)
+            {
                 Some((.., acked)) => *acked = conn.acked.max(*acked),
                 None => found.push((conn.standby, at, conn.acked)),
             }
@@ -476,6 +479,18 @@ impl World {
                     self.conns.get_mut(&id).unwrap().broken_since = None;
                     if conn.primary_open && conn.standby_open {
                         self.send_wal(id);
+                    } else if conn.primary_open && !self.config.use_slots {
+                        // The old WAL sender learns of the reset only at its next retransmission.
+                        self.conns.get_mut(&id).unwrap().broken_since = conn.broken_since;
+                        let since = conn.broken_since.unwrap_or_default();
+                        self.after(
+                            1_000 * MS,
+                            Ev::ConnTimeout {
+                                id,
+                                since,
+                                standby: false,
+                            },
+                        );
                     } else {
                         let closed = if conn.primary_open {
                             conn.standby

@@ -11,8 +11,12 @@ pub struct Conditions {
     pub distant: Option<(usize, T)>,
     /// No fault ends while commits are overdue, so that its repair cannot hide an endless wait.
     pub unattended: bool,
+    /// The last faults are never repaired, and an operator must restore writes.
+    pub stranded: bool,
     /// How long the hosts may need to kill PostgreSQL, if they are slow. Otherwise zero.
     pub fencing: T,
+    /// Clients dirty buffers as fast as a checkpoint writes them.
+    pub saturated: bool,
 }
 
 impl Conditions {
@@ -27,6 +31,8 @@ impl Conditions {
             checkpoint: seconds * SEC,
             distant: (nodes > 1 && rng.u32(0..12) == 0).then_some(distant),
             unattended: true,
+            saturated: seconds % 5 == 1,
+            stranded: rng.clone().u32(0..8) == 0,
             fencing: match rng.clone().fork().u64(0..60) {
                 seconds @ 1..=5 => seconds * SEC,
                 _ => 0,

@@ -4,6 +4,7 @@ mod conditions;
 mod plan;
 pub mod presets;
 mod shape;
+mod stranded;
 
 pub use conditions::Conditions;
 pub use plan::Plan;
@@ -33,6 +34,8 @@ pub struct Outcome {
     pub leader: Option<usize>,
     pub timeline: u32,
     pub epoch: u64,
+    /// The longest time between two acknowledged commits.
+    pub pause: T,
 }
 
 impl Outcome {
@@ -152,6 +155,7 @@ fn run_plan(plan: &Plan, nursery: &mut Nursery, told: bool) -> Outcome {
         ..Trace::default()
     };
     world.promotions = 0;
+    world.checks.longest_pause = 0;
     world.slow_down(plan.conditions.fencing);
     world.plan_faults(&plan.faults);
     let began = world.now;
@@ -161,6 +165,10 @@ fn run_plan(plan: &Plan, nursery: &mut Nursery, told: bool) -> Outcome {
     world.checks.writes_due_from = began;
     world.conditions = plan.conditions;
     world.conditions.unattended &= unaided;
+    if plan.strands() {
+        stranded::run(&mut world, plan);
+        return outcome(world, None);
+    }
     while (world.now < end || !world.hits.is_empty()) && world.failed.is_none() {
         let left = end.saturating_sub(world.now);
         world.run_for(if left == 0 { SEC } else { left.min(SEC) });
@@ -205,6 +213,7 @@ fn outcome(world: World, failed: Option<String>) -> Outcome {
         promotions: world.promotions,
         events: world.events,
         acks: world.checks.acks,
+        pause: world.checks.longest_pause,
         strict_acks: world.checks.strict_acks,
         time: world.now,
         trace: world.trace,
@@ -239,7 +248,9 @@ fn more_patience(world: &World, plan: &Plan) -> T {
     let late = u64::from(plan.has(Kind::EtcdLate)) * 20 * SEC;
     let longer = longer.into_iter().filter(|kind| plan.has(*kind)).count() as u64;
     let changed = (longer + u64::from(plan.has(Kind::Ttl))) * 2 * ttl;
-    refused + failing + birth + changed + late + 2 * u64::from(plan.shape.backoff) * SEC
+    // Guarantee S2x: members wait for `ttl` after `/record` was deleted.
+    let deleted = u64::from(plan.has(Kind::RecordDeleted) || plan.has(Kind::RecordGarbled)) * ttl;
+    deleted + refused + failing + birth + changed + late + 2 * u64::from(plan.shape.backoff) * SEC
 }
 
 /// L5: in failsafe mode, an outage of etcd alone must not stop the primary.
@@ -292,10 +303,7 @@ fn settle(world: &mut World, plan: &Plan) {
         if nameless && leader_since.is_none() && took > looks && took < looks + 2 * SEC {
             world.operator_names_the_best();
         }
-        let has_data = |n: &usize| world.nodes[*n].disk.dir == DataDir::Initialised;
-        let mut candidates = (0..plan.shape.nodes).filter(has_data);
-        let unknown = |n| world.is_unknown_to_the_leader(n);
-        if leader_since.is_none() && took == 2 * SEC && candidates.all(unknown) {
+        if leader_since.is_none() && took == 2 * SEC && no_member_is_eligible(world, plan) {
             world.operator_names_the_best();
         }
         if leader_since.is_none() && took == 5 * SEC {
@@ -322,6 +330,15 @@ fn settle(world: &mut World, plan: &Plan) {
         }
     }
     count_failovers(world, plan);
+}
+
+/// Whether only an operator can promote any of the members that have data.
+fn no_member_is_eligible(world: &World, plan: &Plan) -> bool {
+    let has_data = |n: &usize| world.nodes[*n].disk.dir == DataDir::Initialised;
+    // The operator who discards a copy that has led must promote the diverged original.
+    (0..plan.shape.nodes).filter(has_data).all(|n| {
+        world.is_unknown_to_the_leader(n) || (plan.has(Kind::Cloned) && world.has_diverged(n))
+    })
 }
 
 /// L7: no failover without a fault, and no more failovers than the faults justify.

@@ -30,6 +30,10 @@ impl World {
                 return self.task_after(n, RELOAD_LIMIT, Task::Promise, unseen);
             }
             self.agent(n).applied.upstream = Upstream::None;
+            (
+                self.agent(n).applied.archive_off,
+                self.nodes[n].pg.archive_off,
+            ) = (true, true);
         }
         self.agent(n).cut_since = self.now;
         let wait = self.rng.u64(40..300) * MS;
@@ -53,6 +57,7 @@ impl World {
             wal_epoch: disk.wal_epoch,
             timeline: Timeline(self.branches[disk.branch].tli),
             lsn: self.position(n),
+            backlog: disk.flush.saturating_sub(disk.replay),
         };
         let up = self.nodes[n].pg.run == Run::Running;
         let result = if up && self.nodes[n].pg.in_recovery {

@@ -81,6 +81,8 @@ pub struct Agent {
     // The PostgreSQL driver.
     pub job: Option<JobRun>,
     pub next_job: u64,
+    /// The contents of `garden.cluster` that are being written.
+    storing: Option<Box<proto::core::seen::Remembered>>,
     pub applied: AppliedConf,
     pub wanted: Option<WantedConf>,
     peers: Option<Asking>,
@@ -122,6 +124,11 @@ impl World {
         if forgets {
             node.disk.promised = None;
         }
+        o.remembered = node
+            .disk
+            .remembered
+            .clone()
+            .filter(|_| !node.patroni && !node.first_version);
         let s = self.settings_of(n);
         let ttl = s.cluster.timing.ttl();
         let agent = Agent {
@@ -150,6 +157,7 @@ impl World {
             tenure_epoch: armed.map_or(Epoch(0), |armed| armed.epoch),
             job: None,
             next_job: 0,
+            storing: None,
             applied: AppliedConf::default(),
             wanted: None,
             peers: None,
@@ -276,6 +284,11 @@ impl World {
             return self.fail(what);
         }
         agent.m = memory;
+        let remember = decision
+            .standing
+            .remember
+            .clone()
+            .filter(|_| !patroni && !first_version);
         agent.standing = Some(decision.standing);
         agent.keeper.progress = agent.o.now;
         agent.probe_every = decision.probe_every;
@@ -293,10 +306,12 @@ impl World {
             }
         }
         if rule == "step-aside" {
-            self.request_is_seen_late();
+            self.leader_requests_failover();
         }
         self.at_rest(n, rule);
+        self.remember(n, remember);
         self.note_rule(n, rule);
+        self.note_preparation(n);
         let wake = self.nodes[n].clock.truth(decision.wake_at);
         self.wake_at(n, wake, tok);
         for action in decision.actions {
@@ -405,7 +420,7 @@ impl World {
         match self.nodes[n].pg.run {
             super::postgres::Run::Running => {
                 if self.reload(n, &conf.sync_names, &conf.upstream) {
-                    self.agent(n).applied = conf;
+                    self.applied(n, conf);
                 } else {
                     let unseen = TaskResult::Failed("the reload was not seen".into());
                     return self.task_after(n, RELOAD_LIMIT, Task::Configure, unseen);
@@ -418,6 +433,12 @@ impl World {
         self.task_done(n, Task::Configure, result, None);
     }
 
+    /// The running server has loaded this configuration.
+    pub fn applied(&mut self, n: usize, conf: AppliedConf) {
+        self.nodes[n].pg.archive_off = conf.archive_off;
+        self.agent(n).applied = conf;
+    }
+
     pub fn conf_state(&mut self, n: usize, standby: bool, follow: &Upstream) -> AppliedConf {
         let promised = self.nodes[n].disk.promised.is_some();
         let agent = self.agent(n);
@@ -427,6 +448,8 @@ impl World {
         AppliedConf {
             generation: conf.generation,
             upstream: follow.allowed(standby, promised),
+            archive_off: standby
+                && (promised || agent.standing.as_ref().is_some_and(|s| s.archive_off)),
             sync_names: conf.sync_names().unwrap_or_default().to_owned(),
             as_primary: conf.as_primary,
         }

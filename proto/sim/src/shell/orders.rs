@@ -72,7 +72,8 @@ impl World {
                 self.agent(n).wanted = Some(wanted);
                 self.agent_after(n, few, ToAgent::Configured);
             }
-            Action::Checkpoint => self.order_checkpoint(n, few),
+            Action::Checkpoint | Action::CheckpointBeforeStop => self.order_checkpoint(n, few),
+            Action::Prewarm(_) => self.order_prewarm(n, few),
             Action::Poolers(order) => self.order_poolers(n, order, few),
             Action::Slots(plan) => {
                 self.begin(n, Task::Slots);
@@ -119,6 +120,13 @@ impl World {
         self.task_after(n, took + MS, Task::Checkpoint, TaskResult::Done);
     }
 
+    fn order_prewarm(&mut self, n: usize, at_least: T) {
+        self.begin(n, Task::Prewarm);
+        let took = (self.conditions.checkpoint / 3)
+            .min(nanos(self.config.native.prewarm_timeout.duration()));
+        self.task_after(n, at_least + took, Task::Prewarm, TaskResult::Done);
+    }
+
     /// systemd restarts an agent that has exited.
     fn started_anew(&mut self, n: usize) {
         self.end_agent(n);
@@ -130,6 +138,25 @@ impl World {
     fn write_down(&mut self, n: usize, change: impl FnOnce(&mut Disk)) {
         change(&mut self.nodes[n].disk);
         self.probe_now(n);
+    }
+
+    /// Begins to write `garden.cluster`. The time is fixed, and long enough for a fault to interrupt the write.
+    pub(super) fn remember(&mut self, n: usize, state: Option<Box<proto::core::seen::Remembered>>) {
+        if state.is_some()
+            && state != self.agent(n).o.remembered
+            && self.agent(n).storing.is_none()
+            && !self.cannot_write(n)
+        {
+            self.agent(n).storing = state;
+            self.agent_after(n, 10 * MS, ToAgent::Remembered);
+        }
+    }
+
+    pub fn remembered(&mut self, n: usize) {
+        let state = self.agent(n).storing.take();
+        self.nodes[n].disk.remembered.clone_from(&state);
+        self.agent(n).o.remembered = state;
+        self.decide(n);
     }
 
     fn wish_answered(&mut self, n: usize, wish: &OperatorRequest) {

@@ -141,11 +141,15 @@ impl World {
         let epoch = agent.standing.as_ref().map(|s| s.epoch);
         let epoch = epoch.filter(|_| !self.has(Mutation::EpochUntold));
         let epoch = epoch.unwrap_or_default();
+        let etcd_outdated = agent.standing.as_ref().is_some_and(|s| s.etcd_outdated);
         match &agent.o.postgres.sql {
             Sql::Sample(sample) => PeerStatus {
                 is_primary: !sample.in_recovery,
                 position: proto::core::judge::lag::position(sample),
                 lower_bound: sample.lower_bound,
+                locked_out: sample.locked_out,
+                backlog: proto::core::judge::lag::backlog(sample),
+                etcd_outdated,
                 timeline: sample.timeline,
                 tags,
                 streaming: sample.receiver.is_some(),
@@ -156,6 +160,11 @@ impl World {
             },
             _ => PeerStatus {
                 agent_only: true,
+                etcd_outdated,
+                starting: agent
+                    .standing
+                    .as_ref()
+                    .is_some_and(|s| s.state == proto::dcs::PgState::Starting),
                 epoch,
                 lease_left,
                 tags,
@@ -193,13 +202,16 @@ impl World {
             host,
             ..PeerAnswer::default()
         };
-        asking.answers.insert(name.clone(), answer.clone());
+        asking.answers.insert(name, answer);
         if host == Host::Accepts {
             return;
         }
         asking.left.remove(&to);
         if !in_time {
-            agent.o.note_answers([(name, answer)].into(), now);
+            // A request to the member's former name ends, too, without a response.
+            let mut results = asking.answers.clone();
+            results.retain(|name, _| index_of(name) == Some(to));
+            agent.o.note_answers(results, now);
             self.decide(n);
         } else if asking.left.is_empty() {
             self.peers_done(n, ask);

@@ -87,8 +87,8 @@ impl World {
             Ev::AgentStart { n } => self.start_agent(n),
             Ev::Expiry { id, world } => self.lease_expires(id, world),
             Ev::Client => self.clients(),
+            Ev::Fault { .. } if self.faults_last => {}
             Ev::Fault { begins: false, .. } if self.repairs_wait() => {
-                self.request_is_seen_late();
                 self.after(crate::clock::SEC, ev);
             }
             Ev::Fault { index, begins } => self.fault(index, begins),
@@ -136,6 +136,7 @@ impl World {
                 }
             }
             ToAgent::Poolers(order) => self.at_the_consoles(n, &order),
+            ToAgent::Remembered => self.remembered(n),
             ToAgent::Configured => self.configured(n),
             ToAgent::Cut { epoch } => self.cut_done(n, epoch),
         }

@@ -167,6 +167,7 @@ pub enum ToAgent {
         stage: Stage,
     },
     Configured,
+    Remembered,
     /// An order reaches the poolers' admin consoles.
     Poolers(Box<proto::core::seen::PoolerOrder>),
     Cut {

@@ -82,8 +82,6 @@ pub struct Node {
     pub sick: Option<(super::faults::Kind, T)>,
     /// The member follows the rules of version 0.1.0.
     pub first_version: bool,
-    /// The cut-off that was on a disk which the machine has lost.
-    pub lost_cut_off: Option<Epoch>,
 }
 
 impl Node {
@@ -127,7 +125,6 @@ impl Node {
             accepts: false,
             sick: None,
             first_version: false,
-            lost_cut_off: None,
         }
     }
 }
@@ -180,6 +177,8 @@ pub struct World {
     pub poolers: Vec<super::poolers::Bouncer>,
     /// Clients have stopped writing.
     pub quiet: bool,
+    /// No fault ends any more.
+    pub faults_last: bool,
     /// The servers run without agents, so no guarantees are checked.
     pub bare: bool,
     pub use_rewind: bool,
@@ -228,6 +227,7 @@ impl World {
             people: crate::operators::Requests::default(),
             poolers: Vec::new(),
             quiet: false,
+            faults_last: false,
             bare: false,
             use_rewind: true,
             wipe: true,

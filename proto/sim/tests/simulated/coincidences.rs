@@ -73,3 +73,29 @@ fn a_leader_survives_an_outage_of_etcd_just_after_its_promotion() {
         "promoted, stopped and promoted again: {stops:?}"
     );
 }
+
+#[test]
+fn a_power_cut_during_a_switchover_loses_no_commit() {
+    let faults = [
+        (Switchover, 0, 0, 1),
+        (PowerLoss, 1, 520, 10_200),
+        (PowerLoss, 2, 600, 9_700),
+        (PowerLoss, 0, 601, 7_500),
+    ];
+    let mut plan = Plan::written(Shape::of(&DEFAULTS, 3, "off"), &faults);
+    plan.conditions.checkpoint = 11 * SEC;
+    passes(plan, 200, "promote");
+}
+
+#[test]
+fn a_crashed_standby_reconnects_without_etcd_if_the_leader_key_is_the_lock() {
+    let shape = Shape {
+        sync: "quorum",
+        count: 2,
+        native: false,
+        failsafe: true,
+        ..crate::scenarios::shape()
+    };
+    let faults = [(EtcdDown, 0, 0, 41_000), (PgCrash, 1, 18_500, 1)];
+    passes(Plan::written(shape, &faults), 4, "failsafe");
+}

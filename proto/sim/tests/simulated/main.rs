@@ -3,7 +3,9 @@
 mod calm;
 mod checkpointer;
 mod coincidences;
+mod fixed;
 mod hold;
+mod large;
 mod mutations;
 mod random;
 mod scenarios;

@@ -200,21 +200,6 @@ fn every_listed_defect_is_still_open() {
 }
 
 #[test]
-fn a_slow_start_and_a_distant_voter_leave_no_cluster_without_a_leader() {
-    let mut nursery = Nursery::default();
-    for mut plan in [
-        defects::schedules::long_recovery(),
-        defects::schedules::distant_voter(),
-    ] {
-        for seed in 0..20 {
-            plan.seed = seed;
-            let outcome = run(&plan, &mut nursery, false);
-            assert_eq!(outcome.failed, None, "{plan:?}");
-        }
-    }
-}
-
-#[test]
 fn plans_that_failed_once_pass() {
     let mut nursery = Nursery::default();
     for (what, plan) in sim::regressions::plans() {

@@ -170,6 +170,8 @@ settings! {
         patience: Millis = Millis(4000) => "4s",
         /// A healthy standby takes over from a primary that has been unable to write or to accept sessions for this long. 0 switches that off.
         primary_stall_timeout: Millis = Millis(30_000) => "ttl",
+        /// How long a planned change of the leader may spend on loading the leader's cached blocks on its successor. Needs the extensions `pg_buffercache` and `pg_prewarm`. 0 switches that off.
+        prewarm_timeout: Millis = Millis(15_000) => "15s",
         /// Keep the leader's lease in the `/record` key if every member runs garden-agent. With `false`, use `/leader` and `ttl`, as Patroni does.
         record_lease: bool = true,
         /// The lease: milliseconds for which a leader may act after it has sent its last renewal.
@@ -192,6 +194,8 @@ settings! {
         rewind_needs_approval: bool = false,
         /// Megabytes of diverged WAL that a member saves before it is rewound or reinitialized. With 0 the commits are only counted.
         lost_wal_max_mb: u64 = 1024,
+        /// Megabytes of WAL that each member copies aside while the archive lacks it, so that a change of leader leaves no gap.
+        unarchived_wal_max_mb: u64 = 4096,
         /// How long a member may take to save and read its diverged WAL.
         lost_wal_timeout: Millis = Millis(30_000) => "30s",
         /// Days after which saved WAL and its record are removed; at least 1.
@@ -208,6 +212,8 @@ settings! {
         compact_etcd: bool = true,
         /// Run PostgreSQL in its own PID namespace, so that the kernel kills all its processes together. Backends then have different process IDs inside and outside the namespace.
         pid_namespace: bool = false,
+        /// Exit with status 3 instead of 1 after a failed bootstrap, so that a service manager need not repeat a restore. The shipped unit sets it.
+        bootstrap_exit_status: bool = false,
     }
 }
 

@@ -78,7 +78,7 @@ fn is_listed(view: &ClusterView, name: &MemberName) -> bool {
 }
 
 /// The name and REST URL of each member that has a member key in etcd.
-pub(super) fn present(view: &ClusterView) -> impl Iterator<Item = (&MemberName, &String)> {
+pub fn present(view: &ClusterView) -> impl Iterator<Item = (&MemberName, &String)> {
     let members = view.members.iter();
     members.filter_map(|(name, member)| Some((name, member.record.api_url.as_ref()?)))
 }
@@ -207,6 +207,25 @@ pub fn may_continue_without(view: &ClusterView, config: &ClusterConfig, name: &M
     is_on(config, Some(view))
         && !is_listed(view, name)
         && listed(view).any(|(listed, _)| counts(listed))
+        && !all_renamed(view)
+}
+
+/// Whether each listed address belongs to a member with a new name, so that none is left to lead or to give a grant.
+/// The data directories would prove nothing, because they may be copies.
+fn all_renamed(view: &ClusterView) -> bool {
+    let is_renamed =
+        |(_, address)| present(view).any(|(name, url)| url == address && !is_listed(view, name));
+    listed(view).nth(1).is_some() && listed(view).all(is_renamed)
+}
+
+/// Whether `/failsafe` keeps this member from taking over automatically. As in Patroni, an explicit
+/// `failsafe_mode: true` also does so after a release: the member may come from an old backup.
+pub fn bars(view: &ClusterView, config: &ClusterConfig, name: &MemberName) -> bool {
+    let unknown = config.failsafe_mode == Some(true)
+        && listed(view).next().is_some()
+        && !is_listed(view, name)
+        && !all_renamed(view);
+    unknown || may_continue_without(view, config, name)
 }
 
 /// Why a failover to `candidate` could leave a second primary, if the last leader does not hand over.

@@ -38,6 +38,7 @@ pub fn without_leader(
         let verdict = election::stand(&Race {
             me: name,
             tags: &Tags(record.tags.clone()),
+            backlog: 0,
             position: record.position().unwrap_or_default(),
             timeline: record.timeline,
             view: &after,

@@ -3,7 +3,18 @@
 use crate::config::ClusterConfig;
 use crate::core::seen::{LocalPostgres, Sql, SqlSample};
 use crate::dcs::ClusterView;
+use crate::time::MonoTime;
 use crate::wal::Lsn;
+
+/// A replay backlog of this many bytes delays a promotion noticeably.
+pub const NOTICEABLE_BACKLOG: u64 = 4 << 20;
+
+/// The smallest lag so far in bytes, and when it was first seen.
+pub fn least(before: Option<(u64, MonoTime)>, bytes: u64, now: MonoTime) -> (u64, MonoTime) {
+    before
+        .filter(|(least, _)| *least <= bytes)
+        .unwrap_or((bytes, now))
+}
 
 /// The WAL position that is compared in an election: what a primary has flushed, or the larger of
 /// what a standby has received and replayed. Replay can be ahead of the receiver when WAL comes
@@ -36,10 +47,60 @@ pub fn behind_cluster(view: &ClusterView, position: Lsn) -> u64 {
     published(view).bytes_ahead_of(position)
 }
 
-/// The lag in bytes, when it is above `maximum_lag_on_failover`.
+/// The lag in bytes, when it is above `maximum_lag_on_failover`. WAL that the synchronous standbys had not received
+/// does not count, because it holds no synchronous commit.
 pub fn excessive(view: &ClusterView, config: &ClusterConfig, position: Lsn) -> Option<u64> {
-    let behind = behind_cluster(view, position);
-    (behind > config.maximum_lag_on_failover).then_some(behind)
+    (position < required(view, config)).then(|| behind_cluster(view, position))
+}
+
+/// The lowest position with which a member is promoted automatically.
+fn required(view: &ClusterView, config: &ClusterConfig) -> Lsn {
+    let limit = Lsn(published(view)
+        .0
+        .saturating_sub(config.maximum_lag_on_failover));
+    let replicated = view
+        .status
+        .replicated
+        .filter(|_| config.is_synchronous() && view.sync.is_active());
+    replicated.map_or(limit, |replicated| replicated.min(limit))
+}
+
+/// The value of [`replicated`](crate::dcs::StatusRecord::replicated) that a running primary publishes. The worst case:
+/// a session that has lowered its own `synchronous_commit` loses more than `maximum_lag_on_failover`.
+pub fn replicated(view: &ClusterView, config: &ClusterConfig, sample: &SqlSample) -> Option<Lsn> {
+    if !config.is_synchronous() || sample.commits_locally() {
+        return None;
+    }
+    let senders = sample
+        .wal_senders
+        .iter()
+        .filter(|sender| sender.sync_state != "async" && sender.flush_lsn != Lsn::NONE);
+    let is_absent = |name: &String| {
+        !senders
+            .clone()
+            .any(|sender| sender.application_name.eq_ignore_ascii_case(name))
+    };
+    let earlier = replicated_before(view, config, sample.flush_lsn)
+        .filter(|_| view.sync.standbys.iter().any(is_absent));
+    let lowest = senders
+        .clone()
+        .map(|sender| sender.flush_lsn)
+        .chain(earlier)
+        .min();
+    lowest.filter(|lsn| sample.flush_lsn.bytes_ahead_of(*lsn) > config.maximum_lag_on_failover)
+}
+
+/// As [`replicated`], for a primary at `end` whose synchronous standbys are not connected.
+pub fn replicated_before(view: &ClusterView, config: &ClusterConfig, end: Lsn) -> Option<Lsn> {
+    // Zero would mean that nothing is published.
+    let before = required(view, config).max(Lsn(1));
+    (!view.sync.standbys.is_empty() && end.bytes_ahead_of(before) > config.maximum_lag_on_failover)
+        .then_some(before)
+}
+
+/// The bytes of WAL that a standby has received, and must replay before a promotion ends.
+pub fn backlog(sample: &SqlSample) -> u64 {
+    sample.receive_lsn.bytes_ahead_of(sample.replay_lsn)
 }
 
 #[cfg(test)]

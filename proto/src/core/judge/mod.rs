@@ -12,6 +12,7 @@ pub mod health;
 pub mod history;
 pub mod lag;
 pub mod names;
+pub mod offline;
 pub mod old_store;
 pub mod protocol;
 pub mod quorum;

@@ -222,6 +222,7 @@ pub fn release(view: &ClusterView, s: &Settings, shutdown: Option<(Timeline, Lsn
     if let Some((_, lsn)) = shutdown {
         let status = StatusRecord {
             optime: Some(lsn),
+            replicated: super::lag::replicated_before(view, &s.cluster, lsn),
             ..view.status.clone()
         };
         then.push(Op::put(Key::Status, status.to_value()));
@@ -249,7 +250,19 @@ pub fn sync_as_read(read: &SyncRecord) -> Compare {
 /// Writes `/sync` with ourselves as its leader. The key must be unchanged since it was read, and we
 /// must still be the leader, so that a takeover and a change of `/sync` exclude each other.
 pub fn write_sync(read: &SyncRecord, s: &Settings, standbys: &[String], quorum: u32) -> Txn {
-    let value = SyncRecord::value(&s.me, standbys, quorum);
+    put_sync(read, s, SyncRecord::value(&s.me, standbys, quorum))
+}
+
+/// As [`write_sync`], before our promotion: the key keeps the name of the last primary.
+pub fn narrow_sync(read: &SyncRecord, s: &Settings, standbys: &[String], quorum: u32) -> Txn {
+    put_sync(
+        read,
+        s,
+        SyncRecord::value(read.leader.as_ref().unwrap_or(&s.me), standbys, quorum),
+    )
+}
+
+fn put_sync(read: &SyncRecord, s: &Settings, value: String) -> Txn {
     Txn::when(
         vec![sync_as_read(read), Compare::Value(Key::Leader, me(s))],
         vec![Op::put(Key::Sync, value)],
@@ -289,6 +302,7 @@ pub fn withdraw(view: &ClusterView, s: &Settings) -> Txn {
         wal_epoch: Epoch(0),
         timeline: Timeline(0),
         lsn: Lsn::NONE,
+        backlog: 0,
     };
     let same_leader = match view.leader_name() {
         Some(name) => Compare::Value(Key::Leader, name.as_str().to_owned()),
@@ -385,8 +399,12 @@ pub fn request_failover(view: &ClusterView, s: &Settings, candidate: &MemberName
 
 /// Names the candidate that the leader chose, so that all others leave the lock to it.
 pub fn name_candidate(request: &FailoverRecord, candidate: &MemberName) -> Txn {
-    let value =
-        FailoverRecord::value_with(request.leader.as_ref(), Some(candidate), None, request.now);
+    let value = match request.old_primary_is_down && !request.is_switchover() {
+        true => FailoverRecord::overriding(candidate),
+        false => {
+            FailoverRecord::value_with(request.leader.as_ref(), Some(candidate), None, request.now)
+        }
+    };
     Txn::when(
         vec![Compare::Unchanged(Key::Failover, request.modified)],
         vec![Op::put(Key::Failover, value)],

@@ -106,7 +106,7 @@ pub const ABOUT_RULES: &[(&str, &str)] = &[
     ),
     (
         "paused-free",
-        "Make sure that PostgreSQL of the last leader is down. Then run `gardenctl resume {scope}`, and a member takes over",
+        "Make sure that PostgreSQL of the last leader is down. Then run `gardenctl resume {scope} --old-primary-is-down`, and a member takes over",
     ),
     (
         "race-unattended",
@@ -188,7 +188,7 @@ mod tests {
         "restart", "race-ask", "race-claim", "race-candidate", "race-leave",
         "race-backoff", "following", "change-upstream", "restart-timeline", "copy-slots", "check-lineage",
         "rewind", "wait-checkpoint", "copy-anew", "reinitialize", "standby-leading",
-        "shutdown-stop", "shutdown-release", "shutdown-leave-sync", "shutdown-done", "suspect",
+        "shutdown-prepare", "shutdown-stop", "shutdown-release", "shutdown-leave-sync", "shutdown-done", "suspect",
         "wait-promises", "fenced-claim", "leave-to-promised", "withdraw", "race-not-allowed", "race-not-best",
     ];
 

@@ -97,7 +97,7 @@ impl Reason {
                 Verdict::NotSynchronous => Some(Cause::NotSynchronous),
                 Verdict::NotInFailsafe => Some(Cause::NotInFailsafe),
                 Verdict::Lagging { .. } => Some(Cause::Lagging),
-                Verdict::OldTimeline { .. } => Some(Cause::OldTimeline),
+                Verdict::OldTimeline { .. } | Verdict::Diverged => Some(Cause::OldTimeline),
                 Verdict::NotEnoughVotes { .. } => Some(Cause::NotEnoughVotes),
                 _ => None,
             },
@@ -125,7 +125,7 @@ reasons! {
     /// The data directory belongs to another cluster: a wrong `scope`, or a wrong directory.
     ForeignSystem { ours: String, cluster: String } = "foreign-system",
         "system ID mismatch, this node has {ours} but the cluster is {cluster}: not touching either";
-    /// etcd has not responded since the agent started.
+    /// etcd has not responded since the agent started, and no leader is known to continue without it.
     EtcdNeverRead = "wait-etcd", "waiting for etcd: no action is taken before its first response";
     /// `/service/…` is empty in version 3 of etcd's API, and version 2, where an old Patroni keeps its keys, has not responded yet.
     OldStoreUnread = "wait-v2", "waiting for etcd's v2 store, to check whether Patroni keeps this cluster's keys there";
@@ -212,7 +212,7 @@ reasons! {
     ReleasedInPause = "release-pause", "PAUSE: released leader key voluntarily as PostgreSQL is not running as primary";
     /// The cluster is paused, and this member leads.
     PausedLeading { me: MemberName } = "paused-leading", "PAUSE: no action. I am ({me}), the leader with the lock";
-    /// A switchover was requested, and this leader looks for a candidate.
+    /// A switchover was requested, and this leader looks for a candidate, or waits until that member is ready.
     HandoverPreparing { what: String } = "handover-prepare", "preparing to hand over: {what}";
     /// A switchover was requested and cannot be carried out. The sentence says why.
     HandoverRefused { why: String } = "handover-refused", "not handing over: {why}";
@@ -226,7 +226,7 @@ reasons! {
     StepAside { trouble: String, lasted: Duration, candidate: MemberName } = "step-aside", "{trouble} (this has lasted {lasted}): requesting a failover to {candidate}";
     /// PostgreSQL cannot shut down cleanly for a failover, so it is killed. The member with the most WAL takes over.
     HandoverKill = "handover-kill", "PostgreSQL does not shut down cleanly: killing it and releasing the leader lock";
-    /// The leader cannot renew its lease: etcd is unreachable or has lost the lease, or the agent has stalled or was restarted. PostgreSQL is stopped, or stays stopped, before another member can lead.
+    /// The leader cannot renew its lease: etcd is unreachable or has lost the lease, or the agent has stalled or was restarted. PostgreSQL is stopped, or stays stopped, before another member can lead. If the synchronous standbys are unreachable too, that is before the lease ends.
     LeaseSpent = "lease-spent", "demoted self because DCS is not accessible and I was a leader, or because the leader lease could not be renewed for another reason";
     /// Another member leads, so this PostgreSQL must not take writes.
     LostLock { leader: String } = "lost-lock", "demoting self because {leader} holds the leader lock";
@@ -237,6 +237,7 @@ reasons! {
     /// etcd is unavailable, and the leader continues until its lease expires.
     LeadingBlind { left: Duration } = "leading-blind", "DCS is not accessible: the leader's lease expires in {left}";
     /// An operator has requested a restart of PostgreSQL, or a scheduled restart is due.
+    #[serde(alias = "RestartWish")]
     RequestedRestart = "restart", "restart requested";
 
     // There is no leader.
@@ -246,9 +247,9 @@ reasons! {
     Claim { verdict: Verdict } = "race-claim", "trying to acquire the leader lock: {verdict}";
     /// A switchover or failover names this member, so it takes over.
     ClaimAsCandidate = "race-candidate", "trying to acquire the leader lock: named as the candidate";
-    /// There is no leader, and another member has more WAL or a higher priority. Or this member lags too far, is on an old timeline, or waits for a response.
+    /// There is no leader, and another member has more WAL or is preferred. Or this member lags too far, has diverged, is on an old timeline, or waits for a response or for the recovery of the last leader.
     NotBest { verdict: Verdict } = "race-not-best", "following a different leader because {verdict}";
-    /// There is no leader, and this member must not be promoted because of a tag, the watchdog, the guardian, a promotion that has just failed, a failsafe grant, another agent with the same name, or an etcd that has lost its data or was restored.
+    /// There is no leader, and this member must not be promoted because of a tag, the watchdog, the guardian, a promotion that has just failed, a failsafe grant, a refused login, a deleted `/record`, another agent with the same name, or an etcd that has lost its data or was restored.
     NotAllowed { why: String; cause } = "race-not-allowed", "following a different leader because I am not allowed to promote ({why})";
     /// A switchover or failover names another member, which takes over.
     LeaveToCandidate { candidate: MemberName } = "race-leave", "leaving the leader lock to {candidate}, the candidate of the switchover or failover";
@@ -257,7 +258,7 @@ reasons! {
     /// The agent of the last leader exited during a pause, and its PostgreSQL still runs. A promotion would create a second primary.
     Unattended { leader: MemberName } = "race-unattended",
         "no failover, because PostgreSQL of {leader} still runs as the primary, without its agent";
-    /// The cluster is paused and has no leader. Use `gardenctl resume` or `gardenctl failover --candidate …`.
+    /// The cluster is paused and has no leader. `gardenctl explain` names the command that restores writes.
     PausedFree = "paused-free", "PAUSE: no action. No leader, and no member is promoted while the cluster is paused";
 
     // This member follows.
@@ -291,6 +292,8 @@ reasons! {
     PausedFollowing { me: MemberName } = "paused-following", "PAUSE: no action. I am ({me}), a member without the leader lock";
 
     // The agent shuts down.
+    /// The leader's agent is shutting down, and serves clients until PostgreSQL can stop quickly. A second signal ends that.
+    ShutdownPreparing { what: String } = "shutdown-prepare", "shutting down: preparing the stop: {what}";
     /// The agent is shutting down, and stops PostgreSQL first.
     ShutdownStop = "shutdown-stop", "shutting down: stopping PostgreSQL";
     /// The agent is shutting down, and releases the leader lock for another member.
@@ -309,6 +312,6 @@ reasons! {
     FencedClaim { epoch: Epoch } = "fenced-claim", "enough standbys have disconnected from the old leader, and this member has the most WAL among them: taking over in epoch {epoch}";
     /// Another standby has more WAL, or a higher priority, and takes over.
     LeaveToPromised { best: MemberName } = "leave-to-promised", "waiting for {best} to take over: it has disconnected from the old leader too, and has more WAL or is preferred";
-    /// The old leader responds again, or there is a new leader, so this standby, which had disconnected for a failover, may stream again.
+    /// The old leader responds again, there is a new leader, or the data directory was replaced, so this standby, which had disconnected for a failover, may stream again.
     Withdraw { why: String } = "withdraw", "this standby had disconnected from the leader for a failover, and now allows replication again: {why}";
 }

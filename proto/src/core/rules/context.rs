@@ -3,10 +3,13 @@
 use crate::config::Settings;
 use crate::core::decision::{Action, LogLevel};
 use crate::core::judge::exposure::{self, Exposure};
+use crate::core::judge::offline;
 use crate::core::judge::slots::SlotInput;
+use crate::core::judge::tenure::Unknown;
 use crate::core::judge::tenure::{self, Lock, Tenure};
 use crate::core::judge::{election, health};
 use crate::core::reason::Reason;
+use crate::core::seen::Remembered;
 use crate::core::seen::{
     DataDir, FailsafeCaller, Job, Memory, Observation, Outcome, Process, Sql, SqlSample,
     StopReason, Task, TaskResult, Upstream,
@@ -33,13 +36,22 @@ pub struct Context<'a> {
     pub hold_back: Option<String>,
     /// Whether the renewal thread should renew the leader lease, because we want to become or remain the leader.
     pub keep_leading: bool,
+    /// See [`Standing::archive_off`](crate::core::decision::Standing::archive_off).
+    pub archive_off: bool,
+    /// When the synchronous standbys may replace this leader, unless it hears from them or from etcd again.
+    pub unchallenged_until: Option<MonoTime>,
+    /// The fencing rule wants PostgreSQL stopped, so no planned stop is prepared.
+    pub must_stop: bool,
 }
 
-/// The leader in `/record`, while our agreement not to take over from it (a failsafe grant) is in force.
+/// The holder of the lock, while our agreement not to take over from it (a failsafe grant) is in force.
 fn granted<'a>(seen: &'a Observation, settings: &Settings) -> Option<&'a FailsafeCaller> {
     let caller = seen.failsafe_caller.as_ref()?;
-    let record = &seen.dcs.view.as_ref()?.record.as_ref()?.record;
-    let leads = record.state == RecordState::Held && record.owner == caller.name;
+    let view = seen.dcs.view.as_ref()?;
+    let record = view.record.as_ref().map(|entry| &entry.record);
+    let leads = record
+        .is_some_and(|record| record.state == RecordState::Held && record.owner == caller.name)
+        || (!tenure::is_native(view) && view.leader_name() == Some(&caller.name));
     (leads && seen.now < caller.until(settings.cluster.timing.ttl())).then_some(caller)
 }
 
@@ -47,7 +59,9 @@ impl<'a> Context<'a> {
     pub fn new(seen: &'a Observation, memory: &Memory, settings: &'a Settings) -> Self {
         let mut wake_at = seen.now + settings.cluster.timing.loop_wait();
         let mut lock = tenure::lock(seen, memory, settings);
-        if let Some(leader) = granted(seen, settings).filter(|_| lock == Lock::Free) {
+        let reconnects =
+            lock == Lock::Unknown(Unknown::NotConfirmed) && offline::lacks_upstream(&seen.postgres);
+        if let Some(leader) = granted(seen, settings).filter(|_| lock == Lock::Free || reconnects) {
             // Guarantee S20: we have agreed not to take over from this leader (a failsafe grant),
             // so keep following it. Its commits may wait for us.
             lock = Lock::Other(leader.name.clone());
@@ -64,11 +78,19 @@ impl<'a> Context<'a> {
             probe_every: Duration::from_secs(1),
             hold_back: None,
             keep_leading,
+            archive_off: false,
+            unchallenged_until: None,
+            must_stop: false,
         }
     }
 
     pub fn view(&self) -> Option<&'a ClusterView> {
         self.seen.dcs.view.as_ref()
+    }
+
+    /// What our disk remembers of this cluster.
+    pub fn remembered(&self) -> Option<&'a Remembered> {
+        offline::remembered(self.seen, self.settings)
     }
 
     pub fn paused(&self) -> bool {
@@ -113,6 +135,11 @@ impl<'a> Context<'a> {
     pub fn is_down(&self) -> bool {
         let postgres = &self.seen.postgres;
         postgres.process == Process::Gone && postgres.data_dir == DataDir::Initialised
+    }
+
+    /// PostgreSQL is down, starts or stops. One that is merely slow does not count.
+    pub fn is_closed(&self) -> bool {
+        !self.alive() || matches!(self.seen.postgres.sql, Sql::Rejecting | Sql::Refused)
     }
 
     /// PostgreSQL answers and is not in recovery.
@@ -300,6 +327,19 @@ impl<'a> Context<'a> {
                 .is_some_and(|view| !view.sync.standbys.is_empty())
     }
 
+    /// Whether the settings let commits return without a standby.
+    pub fn is_asynchronous(&self) -> bool {
+        !self.settings.cluster.is_synchronous() || self.memory.server.commits_locally()
+    }
+
+    /// Whether our commits wait for a standby, unless a session has chosen otherwise.
+    pub fn commits_wait(&self) -> bool {
+        !self.is_asynchronous()
+            && self
+                .view()
+                .is_some_and(|view| !view.sync.standbys.is_empty())
+    }
+
     /// Whether the lease record is the leader lock (native mode).
     pub fn is_native(&self) -> bool {
         self.view().is_some_and(tenure::is_native)
@@ -315,6 +355,12 @@ impl<'a> Context<'a> {
                 TxnOutcome::Committed(_) | TxnOutcome::Refused
             ))
         )
+    }
+
+    /// Whether this agent has sent a write of `/sync` that etcd may still commit, or may have committed unnoticed.
+    pub fn sync_write_is_open(&self) -> bool {
+        self.seen.in_flight.contains(&Task::Sync)
+            || (self.outcome(Task::Sync).is_some() && !self.sync_key_is_known())
     }
 
     /// What the rules about slots have to know.

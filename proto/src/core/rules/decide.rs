@@ -7,15 +7,17 @@
 
 use super::context::Context;
 use super::lead::{promotion, recovered};
+use super::steps::{archive, expiry, remember, withdraw};
 use super::steps::{
     claim, doubt, epochs, fence, outdated, release, stalls, standing, stop, upstream,
 };
 use super::{
     down, empty, finished, follow, give_way, handover, health, hold, housekeeping, inherit, lead,
-    lease_goal, race, rejoin, requests, shutdown,
+    lease_goal, preparation, race, rejoin, requests, shutdown,
 };
 use crate::config::Settings;
-use crate::core::decision::{Action, Decision, Standing};
+use crate::core::decision::{Action, Decision, LeaseGoal, LogLevel, Standing};
+use crate::core::judge::offline;
 use crate::core::judge::old_store::{Elsewhere, lives_elsewhere};
 use crate::core::judge::tenure::{Lock, Unknown};
 use crate::core::reason::Reason;
@@ -28,6 +30,8 @@ use std::time::Duration;
 
 /// Decides. Equal inputs give equal outputs; nothing else is read.
 pub fn decide(o: &Observation, memory: &Memory, s: &Settings) -> (Decision, Memory) {
+    let from_disk = offline::observation(o, memory, s);
+    let o = from_disk.as_ref().unwrap_or(o);
     let mut cx = Context::new(o, memory, s);
     cx.memory.began.get_or_insert(o.now);
     cx.memory.was_paused = cx.paused();
@@ -41,12 +45,22 @@ pub fn decide(o: &Observation, memory: &Memory, s: &Settings) -> (Decision, Memo
     outdated::take_note(&mut cx);
     stalls::take_note(&mut cx);
     health::take_note(&mut cx);
+    preparation::take_note(&mut cx);
+    give_way::take_note(&mut cx);
     let record = cx.view().and_then(|view| view.record.as_ref());
     let record = record.map(|entry| entry.modified);
     cx.memory.race.look(cx.lock == Lock::Free, record);
     recovered::hold_back_while_recovering(&mut cx);
     promotion::watch(&mut cx);
     upstream::take_note(&mut cx);
+    archive::take_note(&mut cx);
+    if let Some((request, why)) = expiry::expired(&mut cx) {
+        let is_new = !handover::is_refused(&cx, request);
+        let refusal = handover::refuse(&mut cx, request, why);
+        if is_new {
+            cx.log(LogLevel::Warning, refusal.to_string());
+        }
+    }
     let reason = judge(&mut cx);
     hold::watch(&mut cx);
     requests::refuse_what_waits(&mut cx, &reason);
@@ -54,24 +68,14 @@ pub fn decide(o: &Observation, memory: &Memory, s: &Settings) -> (Decision, Memo
     greet(&mut cx);
     follow::do_not_connect_for_ever(&mut cx);
     doubt::watch_leader(&mut cx);
+    follow::watch_arrivals(&mut cx);
     housekeeping::housekeeping(&mut cx);
     housekeeping::forget_what_is_over(&mut cx);
     let goal = lease_goal::lease_goal(&mut cx);
     // Setting the leases to renew is cheap, so it is the first action of every decision.
     cx.actions.insert(0, Action::Hold(goal.clone()));
     cx.memory.last_rule = Cow::Borrowed(reason.rule());
-    let standing = Standing {
-        state: standing::state(&cx),
-        role: standing::role(&cx),
-        leader_until: standing::leader_until(&cx),
-        lease_until: cx.tenure().map(|tenure| tenure.deadline),
-        writable: standing::writable(&cx),
-        hold_back: cx.hold_back.clone(),
-        failsafe_active: standing::failsafe_active(&cx),
-        epoch: epochs::highest_epoch(&cx),
-        leaders_timeline: standing::leaders_timeline(&cx),
-        goal,
-    };
+    let standing = published(&mut cx, goal);
     let decision = Decision {
         reason,
         actions: cx.actions,
@@ -80,6 +84,24 @@ pub fn decide(o: &Observation, memory: &Memory, s: &Settings) -> (Decision, Memo
         standing,
     };
     (decision, cx.memory)
+}
+
+fn published(cx: &mut Context, goal: LeaseGoal) -> Standing {
+    Standing {
+        state: standing::state(cx),
+        role: standing::role(cx),
+        leader_until: standing::leader_until(cx),
+        lease_until: cx.tenure().map(|tenure| tenure.deadline),
+        writable: standing::writable(cx),
+        hold_back: cx.hold_back.clone(),
+        failsafe_active: standing::failsafe_active(cx),
+        epoch: epochs::highest_epoch(cx),
+        leaders_timeline: standing::leaders_timeline(cx),
+        archive_off: cx.archive_off,
+        etcd_outdated: cx.memory.etcd.outdated.is_some(),
+        remember: remember::to_store(cx),
+        goal,
+    }
 }
 
 /// Runs `on_start` for a server that was already running when the agent started, or whose start has outlasted its job.
@@ -126,9 +148,17 @@ fn judge(cx: &mut Context) -> Reason {
     if cx.seen.job.is_some() {
         return during_job(cx);
     }
-    if let Some(reason) = handover::after_kill(cx).or_else(|| health::hand_over_without_disk(cx)) {
+    if let Some(reason) = handover::after_kill(cx)
+        .or_else(|| health::hand_over_without_disk(cx))
+        .or_else(|| withdraw::without_its_disk(cx))
+    {
         return reason;
     }
+    by_local_state(cx)
+}
+
+/// Chooses the branch for the state of the data directory and of PostgreSQL, while no job runs.
+fn by_local_state(cx: &mut Context) -> Reason {
     match &cx.seen.postgres.data_dir {
         DataDir::Unknown => return Reason::NotLookedYet,
         DataDir::Empty => return empty::decide(cx),
@@ -242,6 +272,12 @@ fn leader_changes(cx: &mut Context, running: &RunningJob) -> Option<Reason> {
             ..
         } => handover::during_stop(cx, running),
         Job::StartPrimary { .. } if matches!(cx.lock, Lock::Mine(_)) => handover::decide(cx),
+        Job::StartStandby { .. } | Job::Restart { .. } | Job::Rewind { .. }
+            if cx.tenure().is_some()
+                && cx.request().is_some_and(|request| !request.is_switchover()) =>
+        {
+            handover::decide(cx)
+        }
         Job::StartStandby { .. } => rejoin::start_needs_another_source(cx, running.started),
         _ => None,
     }

@@ -2,9 +2,12 @@
 
 use super::context::Context;
 use super::steps::epochs;
+use super::steps::peers;
 use crate::core::decision::LeaseGoal;
 use crate::core::judge::{failsafe, fencing, protocol, vouching};
 use crate::core::seen::Armed;
+use crate::core::seen::PeerAnswer;
+use crate::dcs::PlannedChange;
 use crate::dcs::{ClusterView, RecordState};
 use crate::ids::Revision;
 use std::time::Duration;
@@ -52,6 +55,8 @@ pub fn lease_goal(cx: &mut Context) -> LeaseGoal {
         (every, Duration::ZERO, Duration::ZERO)
     };
     cx.memory.stalls.extend_every = every;
+    let shortest = cx.memory.stalls.lease_wanted.get_or_insert(length);
+    *shortest = length.min(*shortest);
     match &view.record {
         Some(entry) if entry.record.state == RecordState::Held => LeaseGoal::Record {
             ttl,
@@ -76,6 +81,7 @@ pub fn lease_goal(cx: &mut Context) -> LeaseGoal {
 /// where a short one would more likely stop a healthy leader. The worst case: a leader that is lost meanwhile is
 /// replaced later, but before `ttl`.
 fn lengths(cx: &mut Context, view: &ClusterView, may_be_quiet: bool) -> (Duration, Duration) {
+    let member_lost = has_lost_a_member(cx);
     let (config, now) = (&cx.settings.cluster, cx.seen.now);
     let (native, ttl) = (&config.native, config.timing.ttl());
     let stalls = &mut cx.memory.stalls;
@@ -92,7 +98,7 @@ fn lengths(cx: &mut Context, view: &ClusterView, may_be_quiet: bool) -> (Duratio
     let lately = |at: Option<_>| at.is_some_and(|at| now.since(at) < 2 * ttl);
     let lease_ms = if !native.adaptive || !may_be_quiet {
         native.lease_ms
-    } else if lately(stalls.last_at) || no_consent {
+    } else if lately(stalls.last_at) || no_consent || member_lost {
         // About as long as a Patroni leader survives without etcd.
         native.lease_ms.max(ttl.as_secs().min(900) * 2_000 / 3)
     } else if lately(stalls.took_over_at) {
@@ -107,4 +113,37 @@ fn lengths(cx: &mut Context, view: &ClusterView, may_be_quiet: bool) -> (Duratio
         Duration::from_millis(lease_ms),
         Duration::from_millis(wait_ms),
     )
+}
+
+/// A member counts as lost when a status request has had no response for this long.
+const SILENCE: Duration = Duration::from_secs(1);
+
+/// Whether a member would give no grant, although its key has not expired yet. A missed heartbeat alone does not show
+/// that, because the member may merely be distant.
+fn has_lost_a_member(cx: &mut Context) -> bool {
+    let now = cx.seen.now;
+    let missed = cx.seen.dcs.held.is_some_and(|held| held.unvouched) && cx.is_primary();
+    let hands_over =
+        cx.request().is_some() && !super::preparation::is_working(cx, PlannedChange::Switchover);
+    if !missed || !cx.settings.cluster.native.adaptive || hands_over {
+        cx.memory.stalls.member_lost = false;
+        return false;
+    }
+    let whom = peers::present(cx);
+    if cx.seen.dcs.confirmed {
+        peers::poll(cx, &whom, SILENCE);
+    }
+    let was_lost = cx.memory.stalls.member_lost;
+    let is_silent = |answer: &PeerAnswer| {
+        answer.status.is_none() && (was_lost || !answer.open || now >= answer.asked_at + SILENCE)
+    };
+    let lost = whom
+        .iter()
+        .filter_map(|name| peers::received_from(cx, name, now - 4 * SILENCE))
+        .any(is_silent);
+    if !lost {
+        cx.wake_in(SILENCE / 4);
+    }
+    cx.memory.stalls.member_lost = lost;
+    lost
 }

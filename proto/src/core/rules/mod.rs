@@ -12,6 +12,9 @@ mod steps;
 // Pauses the poolers during planned changes of the primary.
 mod hold;
 
+// Prepares a planned stop of the primary.
+mod preparation;
+
 // Multi-step procedures that several branches share.
 mod handover;
 mod inherit;
@@ -26,6 +29,8 @@ mod give_way;
 mod lead;
 mod lease_goal;
 mod race;
+
+// A leader keeps leading while it prepares its shutdown.
 mod shutdown;
 
 // Work that runs in every decision, before or after the branch that `decide` chooses.

@@ -1,6 +1,7 @@
 //! Rejoining a leader. [`remedy`] decides what happens to the data directory; this module carries it out.
 
 use super::context::Context;
+use super::steps::archive;
 use super::steps::{outdated, peers, stop, upstream, withdraw};
 use crate::core::decision::{Action, LogLevel};
 use crate::core::judge::lag;
@@ -53,13 +54,21 @@ pub fn watch_the_stream(cx: &mut Context, leader: &MemberName, sample: &SqlSampl
         cx.memory.rejoin.not_streaming(cx.seen.now);
     } else {
         cx.wake_in(Duration::from_secs(1));
-        cx.probe(Duration::from_millis(250));
+        // The leader counts this standby once its key shows the new timeline.
+        cx.probe(Duration::from_millis(
+            if behind && waited < Duration::from_millis(500) {
+                50
+            } else {
+                250
+            },
+        ));
     }
 }
 
 /// Guarantee L2: a rewound standby accepts connections only after it has streamed the rest of its
 /// source's WAL. If that source is gone, or none was known at the start, the standby is stopped, so
-/// that it is compared with the leader and started again.
+/// that it is compared with the leader and started again. So is a server whose control file shows a
+/// divergence during its start, which may never end.
 ///
 /// The worst case: the standby was still replaying its own WAL, and repeats a part of that, once
 /// for each new leader.
@@ -68,7 +77,9 @@ pub fn start_needs_another_source(cx: &mut Context, since: MonoTime) -> Option<R
         return None;
     };
     let lacks_wal = postgres.control.as_ref()?.wal_ends_at_minimum;
-    if !lacks_wal || postgres.sql != Sql::Rejecting || cx.paused() {
+    let diverged = cx.settings.cluster.standby_cluster.is_none()
+        && divergence::noted(postgres, &cx.view()?.history).is_some();
+    if !(lacks_wal || diverged) || postgres.sql != Sql::Rejecting || cx.paused() {
         return None;
     }
     let target = upstream::target(cx, &leader);
@@ -81,9 +92,17 @@ pub fn start_needs_another_source(cx: &mut Context, since: MonoTime) -> Option<R
     }
     cx.memory.another_leads(cx.seen.now, cx.view()?, &leader);
     // Without the leader's timeline history, the next start would have no upstream either.
-    if lineage(cx, &leader).is_none() {
+    let Some(lineage) = lineage(cx, &leader) else {
         ask_lineage(cx, &leader);
         cx.wake_in(ANSWER_LIMIT);
+        return None;
+    };
+    if !lacks_wal
+        && !matches!(
+            divergence::check(postgres, lineage),
+            divergence::Divergence::Need { .. }
+        )
+    {
         return None;
     }
     if let Some(promised) = postgres.promised {
@@ -274,12 +293,16 @@ pub fn may_be_ahead(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -
         cx.memory.rejoin.compared(false);
         return None;
     }
-    if unknown || current.streams() {
+    if unknown || current.streams() || (cx.archive_off && archive::must_change(cx)) {
         // Disconnect first: the comparison would miss WAL that arrives later from the old upstream.
         upstream::change(cx, Source::Nobody);
         return wait;
     }
-    if sample.receiver.is_some() {
+    if let Some(receiver) = &sample.receiver {
+        // A receiver that has reached the end of a timeline keeps its connection, whatever the upstream is now.
+        if receiver.status == "waiting" {
+            cx.push(Action::EndReceiver(Duration::ZERO));
+        }
         return wait;
     }
     if has_told_as_much(cx, leader, sample) {

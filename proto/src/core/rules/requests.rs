@@ -2,7 +2,8 @@
 //! so that none runs unexpectedly later. For scheduled restarts, see [`restart_wish`].
 
 use super::context::Context;
-use super::hold::{self, Gate};
+use super::hold::Gate;
+use super::preparation::{self, PlannedStop};
 use super::steps::{configure, standing, upstream};
 use crate::core::decision::{Action, LogLevel, OperatorRequest, RequestOutcome};
 use crate::core::judge::tenure::Lock;
@@ -99,7 +100,7 @@ pub fn refuse_what_waits(cx: &mut Context, reason: &Reason) {
     });
     let running = cx.seen.job.as_ref().map(|running| &running.job);
     let restarts = matches!(running, Some(Job::Restart { wish: Some(_), .. }));
-    let restarts = restarts || is_holding(cx);
+    let restarts = restarts || is_preparing(cx);
     let copies = matches!(running, Some(Job::Reinitialize { wish: Some(_), .. }));
     let restart = cx
         .memory
@@ -141,16 +142,20 @@ fn done(cx: &mut Context, wish: OperatorRequest, outcome: RequestOutcome) {
     cx.push(Action::Answer { wish, outcome });
 }
 
-/// Whether the poolers are being paused for a restart. The restart then counts as begun, however long its checkpoint
-/// takes.
-fn is_holding(cx: &Context) -> bool {
-    cx.memory.hold.prepares(PlannedChange::Restart)
+/// A restart that is being prepared counts as begun, however long its checkpoints take.
+fn is_preparing(cx: &Context) -> bool {
+    cx.memory.prepares(PlannedChange::Restart)
 }
 
-/// Whether the restart may begin, or why it is refused; `None` while the poolers are being paused.
-fn clients_held(cx: &mut Context, insist: bool) -> Option<Result<(), String>> {
-    match hold::before(cx, PlannedChange::Restart, insist) {
-        Gate::Open { .. } => Some(Ok(())),
+/// Whether the restart may begin, or why it is refused; `None` while it is being prepared.
+fn prepared(cx: &mut Context, now: bool) -> Option<Result<(), String>> {
+    let planned = PlannedStop {
+        change: PlannedChange::Restart,
+        successors: &[],
+        now,
+    };
+    match preparation::before(cx, &planned) {
+        Gate::Open => Some(Ok(())),
         Gate::Wait(_) => None,
         Gate::Refused(why) => {
             cx.log(LogLevel::Warning, format!("not restarting: {why}"));
@@ -168,9 +173,9 @@ pub fn restart_wish(cx: &mut Context) -> Option<Reason> {
     }
     let wish = match cx.seen.wishes.restart.clone() {
         Some(wish) if cx.memory.requests.restart_done == Some(wish.id) => return None,
-        Some(_) if is_late(cx, cx.memory.requests.restart) && !is_holding(cx) => return None,
+        Some(_) if is_late(cx, cx.memory.requests.restart) && !is_preparing(cx) => return None,
         Some(wish) => {
-            if let Err(why) = clients_held(cx, wish.now)? {
+            if let Err(why) = prepared(cx, wish.now)? {
                 done(
                     cx,
                     OperatorRequest::Restart(wish.id),
@@ -208,7 +213,7 @@ fn scheduled_restart(cx: &mut Context) -> Option<Option<u64>> {
     let sample = cx.sample()?;
     let late = Duration::from_millis(left.unsigned_abs())
         > cx.settings.cluster.timing.loop_wait().mul_f32(1.5)
-        && !is_holding(cx);
+        && !is_preparing(cx);
     let restarted = restart
         .postmaster_start_time
         .as_ref()
@@ -225,7 +230,7 @@ fn scheduled_restart(cx: &mut Context) -> Option<Option<u64>> {
     let outcome = match (late || restarted, meets) {
         (true, _) => RequestOutcome::Refused("its time has passed".into()),
         (false, false) => RequestOutcome::Refused("restart conditions are not satisfied".into()),
-        (false, true) => clients_held(cx, restart.raw.get("now") == Some(&true.into()))?
+        (false, true) => prepared(cx, restart.raw.get("now") == Some(&true.into()))?
             .map_or_else(RequestOutcome::Refused, |()| RequestOutcome::Started),
     };
     let now = outcome == RequestOutcome::Started;

@@ -2,12 +2,15 @@
 
 use super::context::Context;
 use super::hold::{self, Gate};
+use super::lead;
+use super::preparation::{self, PlannedStop};
 use super::steps::{release, successor};
 use crate::core::decision::{Action, LogLevel};
 use crate::core::judge::tenure::Lock;
 use crate::core::reason::Reason;
 use crate::core::seen::{Job, Process, SteppingDown, StopMode, StopReason};
-use crate::dcs::PlannedChange;
+use crate::dcs::{PlannedChange, Trouble};
+use crate::time::MonoTime;
 use crate::wal::{Lsn, Timeline};
 use std::time::Duration;
 
@@ -45,15 +48,19 @@ pub fn shutdown(cx: &mut Context) -> Reason {
             release::order(cx, Some(end));
             return Reason::ShutdownRelease;
         }
-        return Reason::ShutdownStop;
+        return give_up_waiting(cx, job.started).unwrap_or(Reason::ShutdownStop);
     }
     if cx.alive() {
-        if let Some(reason) = leave_sync(cx).or_else(|| hold_clients(cx)) {
+        if let Some(reason) = leave_sync(cx).or_else(|| prepare(cx)) {
             return reason;
         }
         let timeout = cx.settings.cluster.primary_stop_timeout;
         cx.start(Job::Stop {
-            mode: StopMode::Fast,
+            // A fast shutdown would first finish the recovery.
+            mode: match cx.seen.postgres.recovers && cx.commits_wait() {
+                true => StopMode::Immediate,
+                false => StopMode::Fast,
+            },
             checkpoint_first: false,
             timeout: (!timeout.is_zero()).then_some(timeout),
             why: StopReason::Shutdown,
@@ -66,27 +73,37 @@ pub fn shutdown(cx: &mut Context) -> Reason {
     release_and_exit(cx)
 }
 
-/// Pauses the poolers before the leader shuts down, if a standby can take over. guarantee S2: the
+/// Prepares the stop of the leader, if a standby can take over. Guarantee S2: the
 /// leader stops waiting for that when its lease is in doubt.
-fn hold_clients(cx: &mut Context) -> Option<Reason> {
+fn prepare(cx: &mut Context) -> Option<Reason> {
     let request = cx.view()?.failover.as_ref();
     if request.is_some_and(|request| !request.is_switchover()) {
-        // A failover never waits for the poolers to be paused.
+        // A failover never waits for a preparation.
         return None;
     }
     let soft_deadline = cx.tenure()?.soft_deadline;
-    let mut members = cx.view()?.members.iter();
-    let standby = members.any(|(name, m)| *name != cx.settings.me && m.record.is_running());
+    let successors: Vec<_> = successor::eligible(cx).cloned().collect();
     let leads = cx.seen.dcs.confirmed
         && cx.seen.guardian.alive
         && cx.seen.now < soft_deadline
         && cx.memory.stepping_down.is_none();
-    let waits =
-        standby && leads && matches!(hold::before(cx, PlannedChange::Stop, true), Gate::Wait(_));
-    waits.then(|| {
-        cx.wake(soft_deadline);
-        Reason::ShutdownStop
-    })
+    // `/sync` is empty for a moment when a synchronous standby is replaced.
+    if (successors.is_empty() && !cx.memory.prepares(PlannedChange::Stop)) || !leads {
+        return None;
+    }
+    let planned = PlannedStop {
+        change: PlannedChange::Stop,
+        successors: &successors,
+        now: false,
+    };
+    let Gate::Wait(what) = preparation::before(cx, &planned) else {
+        return None;
+    };
+    if preparation::is_working(cx, PlannedChange::Stop) {
+        lead::manage_standbys(cx);
+    }
+    cx.wake(soft_deadline);
+    Some(Reason::ShutdownPreparing { what })
 }
 
 /// Releases the lock and exits, once PostgreSQL is down.
@@ -145,4 +162,23 @@ fn leave_sync(cx: &mut Context) -> Option<Reason> {
     }
     cx.wake_in(Duration::from_millis(100));
     Some(Reason::ShutdownLeaveSync)
+}
+
+/// Guarantee L15: a stop that does not end must not keep the lock from the candidate of a failover.
+fn give_up_waiting(cx: &mut Context, began: MonoTime) -> Option<Reason> {
+    cx.tenure()?;
+    if cx.is_killed() {
+        cx.keep_leading = false;
+        release::order(cx, None);
+        return Some(Reason::ShutdownRelease);
+    }
+    let hangs = cx.memory.trouble.is_some_and(Trouble::hangs);
+    let requested = cx.request().is_some_and(|request| !request.is_switchover());
+    if !(requested && (hangs || cx.seen.now >= successor::kill_at(cx, began))) {
+        return None;
+    }
+    if cx.seen.guardian.killing_since.is_none() {
+        cx.push(Action::Fence);
+    }
+    Some(Reason::HandoverKill)
 }

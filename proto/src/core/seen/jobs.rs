@@ -194,6 +194,18 @@ impl Job {
         matches!(self, Self::StartPrimary { .. } | Self::StartStandby { .. })
     }
 
+    /// Whether the job fills the data directory with other files.
+    pub fn replaces_data(&self) -> bool {
+        matches!(
+            self,
+            Self::Bootstrap
+                | Self::Clone { .. }
+                | Self::Reinitialize { .. }
+                | Self::Rewind { .. }
+                | Self::SetAside { .. }
+        )
+    }
+
     /// The name that REST shows before `already in progress`.
     pub fn label(&self) -> String {
         let named = |verb: &str, from: &Upstream| match from {

@@ -8,6 +8,7 @@ mod peers;
 mod phase;
 mod poolers;
 mod postgres;
+mod remembered;
 mod requests;
 
 pub use jobs::*;
@@ -18,4 +19,5 @@ pub use peers::*;
 pub use phase::*;
 pub use poolers::*;
 pub use postgres::*;
+pub use remembered::*;
 pub use requests::*;

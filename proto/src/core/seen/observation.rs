@@ -56,9 +56,19 @@ pub struct Observation {
     /// The data directory had no copy of a dynamic configuration when this agent started, so it began with `bootstrap.dcs`.
     #[serde(default)]
     pub no_stored_config: bool,
+    /// What the data directory remembers of a cluster, as last read or written.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remembered: Option<Box<super::Remembered>>,
 }
 
 impl Observation {
+    /// Notes the end of a job. A copied directory has the source's file, so ours must be written again.
+    pub fn note_files_after(&mut self, job: &Job) {
+        if job.replaces_data() {
+            self.remembered = None;
+        }
+    }
+
     /// Stores the results of status requests, which were received `now`. They may arrive in any order.
     pub fn note_answers(&mut self, answers: BTreeMap<MemberName, PeerAnswer>, now: MonoTime) {
         for (name, answer) in answers {
@@ -132,6 +142,9 @@ pub struct HeldRecord {
     pub modified: Revision,
     /// Counter of the last committed renewal.
     pub seq: u64,
+    /// Not every member has confirmed the last heartbeat that asked for it.
+    #[serde(default)]
+    pub unvouched: bool,
 }
 
 /// The revision of the lease record, and since when we have seen it unchanged.
@@ -245,6 +258,8 @@ pub enum Task {
     ClientHold,
     /// Querying, pausing or resuming the poolers.
     Poolers,
+    /// Loading our cached blocks on other members.
+    Prewarm,
 }
 
 /// The result of a task, with its time.

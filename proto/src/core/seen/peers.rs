@@ -51,6 +51,9 @@ pub struct PeerStatus {
     pub is_primary: bool,
     /// The peer's WAL position.
     pub position: Lsn,
+    /// The bytes before `position` that the peer has not replayed.
+    #[serde(default)]
+    pub backlog: u64,
     /// The peer has more WAL than `position` (see `SqlSample::lower_bound`). Patroni does not report this.
     #[serde(default)]
     pub lower_bound: bool,
@@ -60,6 +63,9 @@ pub struct PeerStatus {
     pub tags: Map<String, Value>,
     /// The peer's watchdog is required and unusable.
     pub watchdog_failed: bool,
+    /// The peer's PostgreSQL rejects the login of its agent, so it cannot be promoted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub locked_out: bool,
     /// The peer receives WAL from its primary right now.
     pub streaming: bool,
     /// The remaining time of the peer's lease. Only a garden-agent leader reports it.
@@ -73,6 +79,12 @@ pub struct PeerStatus {
     /// The highest epoch that the peer knows. Zero for Patroni.
     #[serde(default)]
     pub epoch: Epoch,
+    /// The peer remembers a later state of the cluster than etcd shows.
+    #[serde(default)]
+    pub etcd_outdated: bool,
+    /// The peer's PostgreSQL is starting.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub starting: bool,
 }
 
 impl PeerAnswer {

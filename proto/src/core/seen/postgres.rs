@@ -122,6 +122,9 @@ pub struct SqlSample {
     /// and the process list: `replay_lsn` is the end of its WAL, and slots and WAL senders are unknown.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub closed: bool,
+    /// The standby is `closed` because it rejects the agent's login. It votes, but cannot be promoted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub locked_out: bool,
     /// Standby: replay is paused.
     pub replay_paused: bool,
     /// Standby: time of the last replayed transaction, as text with a blank and an offset.
@@ -332,6 +335,9 @@ pub struct LocalPostgres {
     /// A job has found commits that the leader lacks, and the operator has yet to allow that they are discarded.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_approval: bool,
+    /// A primary runs its crash recovery. Unlike [`Sql::Rejecting`], this excludes a shutdown.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub recovers: bool,
 }
 
 impl LocalPostgres {
@@ -391,4 +397,14 @@ pub struct AppliedConf {
     pub sync_names: String,
     /// Written for a primary.
     pub as_primary: bool,
+    /// Written without `restore_command`.
+    #[serde(default)]
+    pub archive_off: bool,
+}
+
+impl SqlSample {
+    /// Whether the server's `synchronous_commit` lets commits return without a standby.
+    pub fn commits_locally(&self) -> bool {
+        matches!(self.synchronous_commit.as_str(), "off" | "local")
+    }
 }

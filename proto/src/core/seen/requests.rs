@@ -15,6 +15,9 @@ pub struct OperatorRequests {
     pub scheduled_restart: Option<ScheduledRestart>,
     /// Replace the data directory with a new clone.
     pub reinitialize: Option<RequestedReinit>,
+    /// How long the shutdown may keep serving clients.
+    #[serde(default)]
+    pub urgency: Urgency,
 }
 
 /// An accepted `POST /restart`.
@@ -58,4 +61,16 @@ pub struct RequestedReinit {
     pub id: u64,
     /// Clone from the leader, not from a `clonefrom` member.
     pub from_leader: bool,
+}
+
+/// How much time a shutdown of the agent has.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Urgency {
+    /// The agent may be killed after a time that it does not know.
+    #[default]
+    Unknown,
+    /// The service manager waits while the agent reports progress.
+    Awaited,
+    /// The signal was repeated.
+    Now,
 }

@@ -92,6 +92,10 @@ pub struct StatusRecord {
     pub present: bool,
     /// The last WAL position that the leader has published.
     pub optime: Option<Lsn>,
+    /// The position that the synchronous standbys have flushed. It is published only while they are more than
+    /// `maximum_lag_on_failover` behind `optime`, as in a bulk load.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replicated: Option<Lsn>,
     /// The WAL position of each replication slot on the leader.
     pub slots: BTreeMap<String, u64>,
     /// The replication slots of members that are kept even if the member's key has expired.
@@ -130,6 +134,7 @@ impl StatusRecord {
         Ok(Self {
             present: true,
             optime: lsn(&map, "optime"),
+            replicated: lsn(&map, "garden_replicated"),
             slots,
             retain_slots,
         })
@@ -139,6 +144,9 @@ impl StatusRecord {
     pub fn to_value(&self) -> String {
         let mut map = Map::new();
         map.insert("optime".into(), json!(self.optime.unwrap_or_default().0));
+        if let Some(lsn) = self.replicated {
+            map.insert("garden_replicated".into(), json!(lsn.0));
+        }
         if !self.slots.is_empty() {
             map.insert("slots".into(), json!(self.slots));
         }

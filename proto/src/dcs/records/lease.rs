@@ -172,6 +172,9 @@ pub struct FencePromise {
     pub timeline: Timeline,
     /// The standby's final WAL position after it has disconnected.
     pub lsn: Lsn,
+    /// The bytes before `lsn` that the standby had not replayed.
+    #[serde(default)]
+    pub backlog: u64,
 }
 
 /// A standby's `/fence/<member>` key ([`FencePromise`]) with its etcd metadata.

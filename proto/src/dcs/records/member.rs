@@ -64,7 +64,10 @@ impl Trouble {
         match self {
             Self::CannotWrite => "Check the storage below the data directory and pg_wal",
             Self::NoSessions => "Check whether the postmaster is stopped, or cannot write its log",
-            Self::DiskFull | Self::DiskNearlyFull => {
+            Self::DiskNearlyFull => {
+                "Check the data directory, pg_wal and each tablespace with df. Enlarge the file system, or remove other files from it, but nothing in pg_wal"
+            }
+            Self::DiskFull => {
                 "Enlarge the file system, or remove other files from it, but nothing in pg_wal"
             }
         }

@@ -54,6 +54,7 @@ fn adopted() -> Renewal {
         length: L,
         modified: Revision(10),
         seq: 5,
+        unvouched: false,
     };
     Renewal::adopt(record(5), held)
 }

@@ -114,6 +114,8 @@ pub struct Renewer {
     /// A write has failed, so a check comes before the next attempt. A full etcd refuses writes, but not checks.
     write_failed: bool,
     has_etcd: bool,
+    /// See [`HeldRecord::unvouched`].
+    unvouched: bool,
 }
 
 impl Renewer {
@@ -188,6 +190,7 @@ impl Renewer {
         let renewal = self.renewal.as_mut()?;
         let held = agreed.then(|| renewal.vouched(asked_at, now)).flatten();
         self.backed &= held.is_some();
+        self.unvouched = !agreed;
         self.asked = match held {
             Some(_) => renewal.checks_early(asked_at).then_some(true),
             None => Some(false),
@@ -224,7 +227,13 @@ impl Renewer {
         };
         (self.silent, self.backed, self.write_failed) = (0, false, false);
         match resolved {
-            Resolved::Renewed(held) => (Some(News::Earned(held)), Pause::NONE),
+            Resolved::Renewed(held) => (
+                Some(News::Earned(HeldRecord {
+                    unvouched: self.unvouched,
+                    ..held
+                })),
+                Pause::NONE,
+            ),
             Resolved::Again => {
                 self.leader_moved = true;
                 (None, Pause::For(RETRY_PAUSE))

@@ -17,6 +17,7 @@ impl Leader {
             length: Duration::from_secs(8),
             modified: Revision(10),
             seq: 5,
+            unvouched: false,
         };
         let mut leader = Self {
             renewer: Renewer::default(),

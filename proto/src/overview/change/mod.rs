@@ -4,6 +4,8 @@
 //! names.
 
 use super::evidence::{CLAIMS, Evidence};
+use crate::dcs::ClusterView;
+use crate::time::WallTime;
 use crate::wal::Timeline;
 use serde::Deserialize;
 use serde_json::Value;
@@ -65,9 +67,31 @@ pub struct Change {
     pub entries: Vec<Entry>,
     /// The last evidence that the old primary worked, in milliseconds since 1970.
     pub worked_ms: Option<i64>,
+    /// How long poolers held their clients for this change, in milliseconds.
+    pub held_ms: Option<i64>,
 }
 
 impl Change {
+    /// Adds the pause of the poolers in `/hold`, if it covers the promotion.
+    #[must_use]
+    pub fn with_hold(mut self, view: &ClusterView) -> Self {
+        let promoted = self.steps.iter().find(|(step, _)| *step == Step::Promoted);
+        self.held_ms = view
+            .hold
+            .as_ref()
+            .zip(promoted)
+            .and_then(|(hold, (_, promoted))| {
+                let (began, held) = (
+                    WallTime::parse(&hold.record.started_at)?,
+                    i64::try_from(hold.record.held_ms).ok()?,
+                );
+                (hold.record.clients > 0
+                    && (0..=held).contains(&began.millis_until(WallTime(promoted.wall_ms))))
+                .then_some(held)
+            });
+        self
+    }
+
     /// Milliseconds from the first step to the last.
     pub fn took_ms(&self) -> i64 {
         let at = |step: Option<&(Step, Entry)>| step.map_or(0, |(_, entry)| entry.wall_ms);
@@ -79,7 +103,9 @@ impl Change {
     /// and until the promotion has finished.
     pub fn waited_ms(&self) -> Option<i64> {
         let (_, routed) = self.steps.iter().find(|(step, _)| *step == Step::Routed)?;
-        Some(routed.wall_ms.saturating_sub(self.worked_ms?)).filter(|waited| *waited >= 0)
+        Some(routed.wall_ms.saturating_sub(self.worked_ms?))
+            .filter(|waited| *waited >= 0)
+            .max(self.held_ms)
     }
 
     /// The write downtime ([`Self::waited_ms`]) as a sentence, rounded because it is an estimate.
@@ -140,6 +166,7 @@ const LED: &[&str] = &[
     "recover-primary",
     "crash-ask",
     "crash-failover",
+    "shutdown-prepare",
     "step-aside",
     "handover-prepare",
     "handover-stop",
@@ -163,7 +190,6 @@ const DETECTED: &[&str] = &[
     "crash-failover",
     "start-too-slow",
     "step-aside",
-    "handover-prepare",
     "handover-stop",
     "releasing",
     "release-no-data",
@@ -241,8 +267,14 @@ fn parse_line(line: &str, asked: &str) -> Option<Entry> {
 
 /// When the old primary is last known to have worked. `story` contains the members' decisions from
 /// the start of the leader change until the promotion.
-fn worked_ms(story: &[&Entry], old: Option<&str>) -> Option<i64> {
+fn worked_ms(story: &[&Entry], old: Option<&str>, new: &str) -> Option<i64> {
     let known = (story.iter()).filter_map(|entry| Some((*entry, entry.evidence.as_ref()?)));
+    let known = known.filter(|(_, evidence)| {
+        evidence
+            .leader
+            .as_ref()
+            .is_none_or(|name| name.as_str() != new)
+    });
     let own = known
         .clone()
         .filter(|(entry, _)| Some(&*entry.member) == old);
@@ -339,7 +371,7 @@ pub fn last_change(mut entries: Vec<Entry>) -> Option<Change> {
     let steps = steps_of(&story, after, led, &to);
     let start = steps.first().map_or(i64::MIN, |(_, entry)| entry.wall_ms);
     let end = steps.last().map_or(i64::MAX, |(_, entry)| entry.wall_ms);
-    let worked_ms = worked_ms(&story, led);
+    let worked_ms = worked_ms(&story, led, &to);
     let from = led.map(str::to_owned);
     entries.retain(|entry| (start..=end).contains(&entry.wall_ms));
     Some(Change {
@@ -348,6 +380,7 @@ pub fn last_change(mut entries: Vec<Entry>) -> Option<Change> {
         steps,
         entries,
         worked_ms,
+        held_ms: None,
     })
 }
 

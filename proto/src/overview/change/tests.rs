@@ -100,7 +100,7 @@ fn a_switchover_begins_with_the_old_leader() {
         (900, "a", "start-standby"),
     ]);
     assert_eq!(from.as_deref(), Some("a"));
-    assert_eq!(steps.first(), Some(&("detected", 100)));
+    assert_eq!(steps.first(), Some(&("detected", 150)));
     assert_eq!(steps.get(1), Some(&("fenced", 270)));
     assert_eq!(steps.last(), Some(&("routed", 340)));
 }

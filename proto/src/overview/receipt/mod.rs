@@ -162,7 +162,8 @@ pub struct LastChange {
 /// phases are omitted if the decision logs cover only an earlier change than the last line of
 /// `/history`.
 pub fn last(sources: &Sources<'_>) -> Option<LastChange> {
-    let change = change::last_change(sources.entries.to_vec());
+    let change =
+        change::last_change(sources.entries.to_vec()).map(|change| change.with_hold(sources.view));
     let receipt = all(sources).into_iter().rfind(|r| r.timeline.is_some());
     let (change, receipt) = match (change, receipt) {
         (None, None) => return None,

@@ -217,7 +217,7 @@ impl HandoverRequest {
             .filter_map(|answer| answer.status.as_ref())
             .any(|status| {
                 let limited = Tags(status.tags.clone()).nofailover() || status.watchdog_failed;
-                !status.agent_only && !limited
+                !status.agent_only && !status.locked_out && !limited
             });
         if good {
             return Ok(());

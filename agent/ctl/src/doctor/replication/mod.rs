@@ -23,7 +23,30 @@ pub fn streams(patient: &Patient<'_>, notes: &mut Notes) {
         }
     }
     if cluster.leader().is_none() {
-        return notes.add(CHECK, Level::Ok, "there is no leader to stream from");
+        return notes.add(CHECK, Level::Unchecked, "there is no leader to stream from");
+    }
+    if let (Some(_), Some((name, record))) =
+        (&cluster.config.standby_cluster, cluster.leader_member())
+        && record.is_running()
+    {
+        let expects_stream = cluster
+            .config
+            .standby_cluster
+            .as_ref()
+            .is_some_and(|source| source.host.is_some());
+        match (record.replication_state.as_deref(), patient.trouble(name)) {
+            (state, why) if state.is_none() || (expects_stream && state != Some("streaming")) => {
+                let why = why.unwrap_or_else(|| format!("check standby_cluster and the link to the source; `gardenctl explain {name}` says more"));
+                notes.fail(
+                    CHECK,
+                    format!(
+                        "the standby leader {name} does not stream from the source cluster: {why}"
+                    ),
+                );
+            }
+            (_, Some(why)) => notes.warn(CHECK, format!("the standby leader {name}: {why}")),
+            (_, None) => {}
+        }
     }
     let written = cluster.view.status.optime.unwrap_or_default();
     for (name, record) in cluster.standbys().filter(|(_, record)| record.is_running()) {
@@ -105,10 +128,46 @@ pub fn synchronous(patient: &Patient<'_>, notes: &mut Notes) {
             );
         }
     }
+    across_sites(patient, notes, CHECK);
     notes.else_ok(
         CHECK,
         format!("commits wait for {}", sync.standbys.join(", ")),
     );
+}
+
+/// Warns if the loss of the leader's site can lose commits, although there are members elsewhere.
+fn across_sites(patient: &Patient<'_>, notes: &mut Notes, check: &'static str) {
+    let (cluster, sync) = (patient.cluster, &patient.cluster.view.sync);
+    let document = cluster.view.config.document();
+    if document
+        .and_then(|document| document.get("synchronous_cross_site"))
+        .is_some_and(garden_config::value::truthy)
+    {
+        notes.fail(check, "synchronous_cross_site has no effect. Remove it, and give the standbys in the leader's site the tag nosync");
+    }
+    let Some(site) = cluster
+        .leader_member()
+        .and_then(|(_, record)| record.site.as_ref())
+    else {
+        return;
+    };
+    let near = cluster
+        .standbys()
+        .filter(|(name, record)| record.site.as_ref() == Some(site) && sync.lists(name))
+        .count();
+    let needed = sync
+        .standbys
+        .len()
+        .saturating_sub(sync.quorum as usize)
+        .max(1);
+    if near >= needed
+        && cluster
+            .standbys()
+            .any(|(_, record)| record.site.as_ref().is_some_and(|other| other != site))
+    {
+        notes.warn(check, format!("site {site} alone can acknowledge a commit, so its loss can lose commits. Raise synchronous_node_count, or \
+                 give its standbys the tag nosync"));
+    }
 }
 
 /// Reports a timeline in the WAL archive that no leader has created. Standbys avoid that timeline
@@ -144,5 +203,20 @@ pub fn archive(patient: &Patient<'_>, notes: &mut Notes) {
             notes.warn(CHECK, format!("{name}: {trouble}"));
         }
     }
-    notes.else_ok(CHECK, "no member reports a failure of WAL archiving");
+    let facts = patient.cluster.facts();
+    if let Some(gap) = problems::archive_gap(&facts) {
+        notes.fail(CHECK, gap.text);
+    }
+    let idle = facts.leader().filter(|name| {
+        facts
+            .profiles
+            .get(*name)
+            .is_some_and(|profile| !profile.archives)
+    });
+    match (idle, facts.profiles.iter().find(|(_, profile)| profile.archives)) {
+(Some(leader), Some((other, _))) => notes.fail(CHECK, format!("the leader {leader} archives no WAL, although {other} would. Set archive_mode and archive_command for all \
+                 members with `gardenctl edit-config`, run `gardenctl roll`, and take a new backup")),
+(Some(_), None) => notes.else_ok(CHECK, "WAL archiving is off on all members"),
+(None, _) => notes.else_ok(CHECK, "no member reports a failure of WAL archiving"),
+}
 }

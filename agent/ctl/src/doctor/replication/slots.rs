@@ -2,46 +2,22 @@
 
 use super::super::notes::Notes;
 use super::super::{Agent, Patient};
-use proto::config::Tags;
+
 use proto::ids::MemberName;
+use proto::rest::profile::Slot;
 use proto::wal::megabytes;
-use serde::Deserialize;
 
 const CHECK: &str = "replication slots";
 
 /// An inactive slot is reported if it retains more WAL than this, the default of `max_wal_size`.
 const SLOT_BYTES_MAX: u64 = 1 << 30;
 
-/// A slot as `GET /garden` shows it. An older agent sends only the first four fields.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Slot {
-    name: String,
-    active: bool,
-    lost: bool,
-    kept_bytes: Option<u64>,
-    logical: bool,
-    failover: bool,
-    temporary: bool,
-    owner: Option<String>,
-}
-
-impl Slot {
-    fn belongs_to(&self, owner: &str) -> bool {
-        self.owner.as_deref() == Some(owner)
-    }
-
-    fn is_usable(&self) -> bool {
-        !self.lost && !self.temporary
-    }
-}
-
 /// The slots of a member; `None` if the member has not reported them.
 fn slots_of(agent: &Agent) -> Option<Vec<Slot>> {
     let Agent::Answers(documents) = agent else {
         return None;
     };
-    Vec::deserialize(documents.garden.get("slots")?).ok()
+    Slot::all(&documents.garden)
 }
 
 /// Checks the slots of all members.
@@ -52,8 +28,6 @@ pub fn slots(patient: &Patient<'_>, notes: &mut Notes) {
             retained_wal(member, &slot, notes);
             if slot.belongs_to("unknown") {
                 unknown(member, &slot, leads, notes);
-            } else if leads && slot.logical && slot.is_usable() {
-                copies(patient, &slot, notes);
             }
         }
     }
@@ -93,31 +67,6 @@ fn unknown(member: &MemberName, slot: &Slot, leads: bool, notes: &mut Notes) {
             slot.name
         ),
     );
-}
-
-/// Warns if a logical slot that should survive a failover is missing on a standby that may be promoted.
-fn copies(patient: &Patient<'_>, slot: &Slot, notes: &mut Notes) {
-    let advice = match (slot.failover, slot.belongs_to("cluster")) {
-        (true, _) => {
-            "check sync_replication_slots and hot_standby_feedback, and see PostgreSQL's log there"
-        }
-        (false, true) => "see the agent's log there",
-        (false, false) => return,
-    };
-    for (member, record) in patient.cluster.standbys() {
-        let there = patient.agents.get(member).and_then(slots_of);
-        let is_copy = |copy: &Slot| copy.name == slot.name && copy.is_usable();
-        let lacks = there.is_some_and(|there| !there.iter().any(is_copy));
-        if lacks && !Tags(record.tags.clone()).nofailover() {
-            notes.warn(
-                CHECK,
-                format!(
-                    "{} is not on {member} yet, so a failover to that member would lose it. If this lasts, {advice}",
-                    slot.name
-                ),
-            );
-        }
-    }
 }
 
 /// Warns if `garden.manage_synchronized_standby_slots` is on but cannot work in this cluster.

@@ -10,8 +10,8 @@ use super::start;
 use super::stop::{self, Stop};
 use super::target_dir;
 use super::wipe::By;
-use crate::postgres::conf::ConfState;
 use crate::postgres::conf::settings;
+use crate::postgres::conf::{self, ConfState};
 use crate::postgres::context::PgContext;
 use crate::postgres::pgdata;
 use crate::postgres::pgdata::controldata;
@@ -39,6 +39,15 @@ pub(crate) async fn run(job: &JobCx) -> Result<JobEnd, JobError> {
     let Some(bootstrap) = &config.bootstrap else {
         return Err(JobError::other("there is no `bootstrap` section"));
     };
+    // Earlier versions created a usable cluster in spite of the other problems.
+    let mut unread = bootstrap.problems.clone();
+    unread.retain(|problem| problem.contains("pg_hba") || problem.contains("pg_ident"));
+    if !unread.is_empty() {
+        return Err(JobError::other(format!(
+            "no cluster was created: {}",
+            unread.join("; ")
+        )));
+    }
     match pgdata::inspect(job.ctx()).await {
         DataDir::Empty => {}
         DataDir::Unfinished(_) => {
@@ -138,12 +147,15 @@ async fn create(
     // The "unfinished" marker file stays until the cluster is registered in etcd. If the agent is
     // killed before that, roles may be missing, so the bootstrap is repeated.
     let method = bootstrap.method.as_ref();
+    let keeps = method.is_some_and(|method| method.keep_existing_recovery_conf);
+    let pauses_at_target = keeps && pauses_at_target(job).await?;
     let state = ConfState {
         as_primary: true,
         bootstrap_trust: method.is_some(),
         sync_names: Some(String::new()),
         custom_recovery: method.and_then(|method| method.recovery_conf.clone()),
-        keep_existing_recovery: method.is_some_and(|method| method.keep_existing_recovery_conf),
+        keep_existing_recovery: keeps,
+        pauses_at_target,
         ..ConfState::default()
     };
     first_start(job, config, &state).await?;
@@ -152,6 +164,23 @@ async fn create(
         Some(method) => real_rules(job, config, method).await,
         None => Ok(()),
     }
+}
+
+/// Whether the recovery settings that the method has written end in a pause, which is PostgreSQL's default.
+async fn pauses_at_target(job: &JobCx) -> Result<bool, JobError> {
+    let file = job.ctx().data_dir().join("postgresql.auto.conf");
+    let text = job
+        .blocking(move || disk::read_small(&file))
+        .await?
+        .unwrap_or_default();
+    let pauses = conf::pauses_at_target(&String::from_utf8_lossy(&text));
+    if pauses {
+        tracing::warn!(
+            "recovery will pause at its target, because recovery_target_action is pause. Check the data then, \
+             and run SELECT pg_wal_replay_resume() on this member to finish the restore"
+        );
+    }
+    Ok(pauses)
 }
 
 /// Puts the real `pg_hba.conf` back after a custom method. A server that ran its recovery with `hot_standby` off also

@@ -4,18 +4,12 @@ use super::segments::Diverged;
 use super::store;
 use crate::postgres::pgdata;
 use crate::postgres::shared::JobCx;
-use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
-
-/// Saving WAL leaves 5 % of the file system free, clamped to these bounds in bytes. That is more
-/// than the health check requires, so that saved WAL never makes a member ineligible as leader.
-const RESERVE: (u64, u64) = (256 << 20, 20 << 30);
 
 const TOO_SLOW: &str = "saving it took longer than garden.lost_wal_timeout";
 
@@ -84,10 +78,7 @@ impl Copying {
             if bytes > self.bytes_max {
                 return Ok(Some("it is larger than garden.lost_wal_max_mb"));
             }
-            let disk = nix::sys::statvfs::statvfs(&self.to)?;
-            let in_bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
-            let reserve = (in_bytes(disk.blocks()) / 20).clamp(RESERVE.0, RESERVE.1);
-            if in_bytes(disk.blocks_available()) < reserve + self.segment_size {
+            if !pgdata::has_room(&self.to, self.segment_size)? {
                 return Ok(Some("the disk has too little free space"));
             }
             self.one(name)?;
@@ -96,26 +87,13 @@ impl Copying {
         Ok(None)
     }
 
-    /// Copies one segment under a temporary name, and renames it when it is complete and synced.
+    /// Discards the copy if the job has stopped waiting for it, because pg_rewind may have changed the segment.
     fn one(&self, name: &str) -> io::Result<()> {
-        let (partial, path) = (self.to.join("copying"), self.to.join(name));
-        let copy = || {
-            let mut options = OpenOptions::new();
-            options.write(true).create(true).truncate(true).mode(0o600);
-            let mut target = options.open(&partial)?;
-            io::copy(&mut File::open(self.from.join(name))?, &mut target)?;
-            target.sync_all()?;
-            // Discard the copy if the job has stopped waiting for it, because pg_rewind may have
-            // changed the segment meanwhile.
-            if self.stop.is_cancelled() {
-                return Err(io::ErrorKind::TimedOut.into());
+        pgdata::copy_durably(&self.from.join(name), &self.to.join(name), || {
+            match self.stop.is_cancelled() {
+                true => Err(io::ErrorKind::TimedOut.into()),
+                false => Ok(()),
             }
-            fs::rename(&partial, &path)?;
-            pgdata::sync_parent(&path)
-        };
-        copy().inspect_err(|_| {
-            // If this fails, the file is removed when the directory expires.
-            let _ = fs::remove_file(&partial);
         })
     }
 }

@@ -18,7 +18,7 @@ const DATABASE: &str = "SELECT datname::text FROM pg_catalog.pg_database WHERE o
 
 /// Finds a table by its file number, without locking the table.
 const TABLE: &str = "SELECT pg_catalog.format('%I.%I.%I', pg_catalog.current_database(), n.nspname, c.relname), \
-    n.nspname IN ('pg_toast', 'pg_catalog') \
+    n.nspname IN ('pg_toast', 'pg_catalog') AND c.relname <> 'pg_largeobject' \
     FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace \
     WHERE c.oid = pg_catalog.pg_filenode_relation($1, $2)::pg_catalog.oid";
 

@@ -72,9 +72,16 @@ fn last_fatal(log: &str) -> Option<Diagnosis> {
         let found = marks.iter().find_map(|mark| line.split_once(mark));
         found.map(|(_, text)| text.trim().to_owned())
     };
-    // Skip messages such as "the database system is starting up", which only reject a client.
-    let of_server = |text: &String| !text.contains("database system is");
-    let text = log.lines().rev().filter_map(message).find(of_server)?;
+    // Skip messages such as "the database system is starting up", which only concern a client.
+    let of_server = |text: &String| {
+        !text.contains("database system is") && !text.starts_with("terminating connection")
+    };
+    // The file may also have earlier runs, and the collector may be killed before it has written this run's message.
+    let this_run = log
+        .lines()
+        .rev()
+        .take_while(|line| !line.contains("LOG:  starting PostgreSQL"));
+    let text = this_run.filter_map(message).find(of_server)?;
     Some(match text.contains("from archive") {
         true => Diagnosis::new(Cause::RestoreFailed, text).after("restore_command failed"),
         false => Diagnosis {
@@ -121,5 +128,11 @@ mod tests {
         );
         assert_eq!(missing("cp /archive/%f %p"), None);
         assert_eq!(missing("/bin/sh -c true"), None);
+    }
+
+    #[test]
+    fn a_message_of_an_earlier_run_is_not_the_cause() {
+        let log = "FATAL:  role \"app\" does not exist\nLOG:  starting PostgreSQL 15.10\n";
+        assert_eq!(last_fatal(log), None);
     }
 }

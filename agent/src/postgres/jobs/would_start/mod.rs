@@ -4,6 +4,7 @@
 //! checks the settings, and the running server checks `pg_hba.conf`. `trial` finds values that are valid but prevent a
 //! start.
 
+mod data;
 mod installed;
 pub mod libraries;
 mod trial;
@@ -23,12 +24,15 @@ use std::path::{Path, PathBuf};
 /// Fails if PostgreSQL would not start again. Call it before stopping the server.
 pub(crate) async fn check(job: &JobCx, standby: bool, follow: &Upstream) -> Result<(), JobError> {
     let state = job.shared.conf_state(standby, follow);
-    let refused = match job.shared.process_set() {
-        ProcessSet::Alive(_) => start_obstacle(job.ctx(), &state).await,
-        // PostgreSQL is already down, so check only the files. The start itself tests the values.
-        _ => bad_setting(job.ctx()).await,
+    let obstacle = async {
+        match job.shared.process_set() {
+            ProcessSet::Alive(_) => start_obstacle(job.ctx(), &state).await,
+            // PostgreSQL is already down, so check only the files. The start itself tests the values.
+            _ => bad_setting(job.ctx()).await,
+        }
     };
-    match refused {
+    let refused = job.cancel.run_until_cancelled(obstacle).await;
+    match refused.ok_or(JobError::Cancelled)? {
         None => Ok(()),
         Some(what) => Err(JobError::other(format!(
             "PostgreSQL would not start again with its configuration, so it was not stopped: {what}"
@@ -152,10 +156,11 @@ async fn bad_access_rule(ctx: &PgContext, role: garden_config::ConfRole) -> Opti
         }
     }
     let client = connect::superuser(ctx).await.ok()?;
+    // Only `type` shows whether a rule was accepted: `error` can be a mere warning, or be missing.
     // From version 16 on, a rule may be in an included file.
-    let query = "SELECT pg_catalog.concat(error, ' in file \"', \
+    let query = "SELECT pg_catalog.concat(COALESCE(error, 'invalid rule'), ' in file \"', \
         COALESCE(pg_catalog.to_jsonb(r)->>'file_name', pg_catalog.current_setting('hba_file')), \
-        '\" line ', line_number) FROM pg_catalog.pg_hba_file_rules r WHERE error IS NOT NULL LIMIT 1";
+        '\" line ', line_number) FROM pg_catalog.pg_hba_file_rules r WHERE type IS NULL LIMIT 1";
     client.query_opt(query, &[]).await.ok()??.try_get(0).ok()
 }
 

@@ -6,7 +6,7 @@
 //! cause others.
 
 use super::libraries;
-use crate::postgres::conf::guc;
+
 use crate::postgres::conf::settings::{self, Settings};
 use crate::postgres::conf::{self, ConfState, escape};
 use crate::postgres::context::{PgContext, Printed, SHORT_PROGRAM_LIMIT};
@@ -19,7 +19,12 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 /// Parts of PostgreSQL's messages that do not depend on the content of the data directory.
-const CERTAIN: [&str; 8] = [
+const CERTAIN: [&str; 13] = [
+    "private key",
+    "certificate file",
+    "revocation list",
+    "cipher list",
+    "SSL protocol version",
     "could not access file",
     "could not load library",
     "incompatible library",
@@ -30,16 +35,24 @@ const CERTAIN: [&str; 8] = [
     "database files are incompatible",
 ];
 
-/// Errors must go to standard error in a known format. TLS is off, because certificate paths are often relative to the
-/// real data directory.
-const OVERRIDES: [&str; 7] = [
+/// The files that TLS needs. Their paths are often relative to the real data directory.
+const TLS_FILES: [&str; 6] = [
+    "ssl_cert_file",
+    "ssl_key_file",
+    "ssl_ca_file",
+    "ssl_crl_file",
+    "ssl_crl_dir",
+    "ssl_dh_params_file",
+];
+
+/// Errors must go to standard error in a known format.
+const OVERRIDES: [&str; 6] = [
     "config_file=/proc/self/fd/0",
     "log_destination=stderr",
     "log_line_prefix=",
     "log_min_messages=warning",
     "log_error_verbosity=default",
     "lc_messages=C",
-    "ssl=off",
 ];
 
 /// Why PostgreSQL would not start with the settings for `state`. `None` if it would, or if that cannot be determined.
@@ -47,11 +60,19 @@ pub(super) async fn obstacle(ctx: &PgContext, state: &ConfState) -> Option<Strin
     let settings = conf::wanted_settings(ctx, state).await.ok()?;
     let data_dir = ctx.data_dir();
     let dir = disk::on_disk(move || Temporary::like(&data_dir)).await?;
-    let trial = Trial {
+    let mut trial = Trial {
         ctx,
         dir: dir.ok()?,
         settings,
+        tls: Vec::new(),
     };
+    if let Some(why) = super::data::conflict(ctx, &trial.settings).await {
+        return Some(why);
+    }
+    trial.tls = trial
+        .tls_options()
+        .await
+        .unwrap_or_else(|| vec![String::from("ssl=off")]);
     let needed_kb = if ctx.major_version().await.ok()? >= 15 {
         let printed = trial.run("shared_memory_size").await?;
         if !printed.status.success() {
@@ -66,7 +87,10 @@ pub(super) async fn obstacle(ctx: &PgContext, state: &ConfState) -> Option<Strin
         number(&trial.value("shared_buffers").await?)?.saturating_mul(8)
     };
     let memory = Memory::read()?;
-    memory.refuses(needed_kb, trial.needs_huge_pages().await)
+    memory.refuses(
+        needed_kb,
+        trial.value("huge_pages").await.as_deref() == Some("on"),
+    )
 }
 
 fn number(text: &str) -> Option<u64> {
@@ -86,12 +110,14 @@ struct Trial<'c> {
     ctx: &'c PgContext,
     dir: Temporary,
     settings: Settings,
+    tls: Vec<String>,
 }
 
 impl Trial<'_> {
     async fn run(&self, parameter: &str) -> Option<Printed> {
         let dir = self.dir.0.to_str()?;
         let mut options = vec![format!("data_directory={dir}")];
+        options.extend_from_slice(&self.tls);
         let enforced = settings::enforced(&self.settings).into_iter();
         options.extend(enforced.map(|(name, value)| format!("{name}={value}")));
         let mut args = vec!["-C", parameter, "-D", dir];
@@ -115,12 +141,23 @@ impl Trial<'_> {
         printed.status.success().then_some(value)
     }
 
-    /// Whether `huge_pages` is `on`. `postgres -C` confirms the configured value, because `ALTER SYSTEM` may override
-    /// it.
-    async fn needs_huge_pages(&self) -> bool {
-        let configured = self.settings.get("huge_pages");
-        configured.is_some_and(|value| guc::parse_bool(value) == Some(true))
-            && self.value("huge_pages").await.as_deref() == Some("on")
+    /// The absolute paths of the TLS files. `None` without TLS, or with a passphrase command, which may ask a person.
+    async fn tls_options(&self) -> Option<Vec<String>> {
+        self.value("ssl").await.filter(|value| value == "on")?;
+        self.value("ssl_passphrase_command")
+            .await
+            .filter(String::is_empty)?;
+        let mut options = Vec::new();
+        for name in TLS_FILES {
+            let path = self.value(name).await?;
+            if !path.is_empty() {
+                options.push(format!(
+                    "{name}={}",
+                    self.ctx.data_dir().join(path).display()
+                ));
+            }
+        }
+        Some(options)
     }
 }
 
@@ -180,7 +217,7 @@ impl Memory {
         Some(Self::parse(&meminfo, overcommit, surplus))
     }
 
-    /// With `vm.overcommit_memory = 1` the kernel grants any size.
+    /// With `vm.overcommit_memory = 1` the kernel grants any size, and with 2 no more than `CommitLimit`.
     fn parse(meminfo: &str, overcommit: u64, surplus_huge_pages: Option<u64>) -> Self {
         let field = |name: &str| {
             let line = meminfo.lines().find_map(|line| line.strip_prefix(name))?;
@@ -188,9 +225,14 @@ impl Memory {
         };
         let both = field("MemTotal:").zip(field("SwapTotal:"));
         let total = both.map(|(memory, swap)| memory.saturating_add(swap));
-        let granted = total.map(|total| total.max(field("CommitLimit:").unwrap_or(0)));
+
         Self {
-            ordinary_kb: granted.filter(|_| overcommit != 1),
+            ordinary_kb: match overcommit {
+                0 => total,
+                // The pool of huge pages is outside that limit, and `huge_pages = try` uses it.
+                2 => field("CommitLimit:").max(field("Hugetlb:")),
+                _ => None,
+            },
             huge_kb: field("Hugetlb:").filter(|_| surplus_huge_pages == Some(0)),
         }
     }
@@ -198,7 +240,7 @@ impl Memory {
     fn refuses(&self, needed_kb: u64, huge_pages: bool) -> Option<String> {
         let (limit, what) = match huge_pages {
             true => (self.huge_kb?, "huge pages (huge_pages is on)"),
-            false => (self.ordinary_kb?, "memory and swap"),
+            false => (self.ordinary_kb?, "memory and swap that the kernel grants"),
         };
         (needed_kb > limit).then(|| {
             format!(
@@ -236,6 +278,8 @@ mod tests {
             (0, 0, 10_240, false, false),
             (0, 0, 10_241, false, true),
             (1, 0, 99_999, false, false),
+            (2, 0, 6144, false, false),
+            (2, 0, 6145, false, true),
             (0, 0, 2048, true, false),
             (0, 0, 2049, true, true),
             (0, 9, 2049, true, false),

@@ -122,6 +122,10 @@ async fn the_doctor_finds_nothing_in_a_healthy_cluster_and_fails_on_serious_prob
     let line = "No problems found in cluster demo (gd-a, gd-b, gd-c); --all shows what was checked";
     assert!(outcome.stdout.starts_with(line), "{outcome:?}");
     assert_eq!(outcome.code, Some(0));
+    assert!(
+        outcome.stdout.contains("| SKIP   | archive "),
+        "Patroni does not report it"
+    );
     // The output is not a terminal, so it includes the passed checks, also under their names in version 0.1.0.
     for check in [
         "leader",

@@ -109,3 +109,41 @@ fn doctor_names_the_new_leader_after_a_change_during_the_checks() {
         "{said}"
     );
 }
+
+/// A library for `LD_PRELOAD` that slowly resolves every name to the address of [`expose`].
+const SLOW_RESOLVER: &str = r#"
+#define _GNU_SOURCE
+#include <dlfcn.h>
+#include <unistd.h>
+int getaddrinfo(const char *host, const char *service, const void *hints, void *found) {
+    sleep(2);
+    return ((__typeof__(&getaddrinfo)) dlsym(RTLD_NEXT, "getaddrinfo"))("198.51.100.1", service, hints, found);
+}"#;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_slow_name_server_does_not_hide_an_open_etcd() {
+    let stage = usual().await;
+    healthy(&stage);
+    let address = expose(&stage).await;
+    let (_, port) = address.split_once(':').expect("a port");
+    let config = format!("scope: demo\netcd3: {{host: 'store.test:{port}'}}\n");
+    std::fs::write(stage.file("ctl.yml"), config).expect("written");
+    let library = stage.file("slow.so").display().to_string();
+    let built = stage.run(
+        "cc",
+        &["-shared", "-fPIC", "-xc", "-", "-o", &library],
+        SLOW_RESOLVER,
+    );
+    assert_eq!(built.code, Some(0), "{built:?}");
+    let preload = format!("LD_PRELOAD={library}");
+    let outcome = stage.run(
+        "env",
+        &[&preload, env!("CARGO_BIN_EXE_gardenctl"), "doctor"],
+        "",
+    );
+    assert_eq!(
+        level(&outcome, "access to etcd"),
+        Some("WARN"),
+        "{outcome:?}"
+    );
+}

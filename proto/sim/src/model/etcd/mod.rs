@@ -267,6 +267,7 @@ impl Val {
                 wal_epoch: Epoch(p.wal_epoch.into()),
                 timeline: Timeline(p.timeline.into()),
                 lsn: Lsn(p.lsn.into()),
+                backlog: 0,
             }
             .to_value(),
             Self::History(claimed) => HistoryRecord {

@@ -113,6 +113,7 @@ fn seen(model: &Failsafe, n: u8, node: &Node, store: &Store) -> (Observation, Me
         length: Duration::from_secs(19),
         modified: At::Record.revision(),
         seq: 0,
+        unvouched: false,
     });
     o.dcs.record_seen = Some(RecordSeen {
         modified: At::Record.revision(),

@@ -55,6 +55,7 @@ fn held(hold: &Hold) -> HeldRecord {
             Revision(1)
         },
         seq: hold.seq.into(),
+        unvouched: false,
     }
 }
 

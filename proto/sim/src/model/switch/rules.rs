@@ -64,6 +64,7 @@ fn held(model: &Switch, hold: Hold) -> HeldRecord {
         length: ticks(model.l),
         modified: At::Record.revision(),
         seq: 0,
+        unvouched: false,
     }
 }
 

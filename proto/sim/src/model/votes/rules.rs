@@ -222,6 +222,7 @@ fn stand(model: &Votes, store: &Store, n: u8, wal: &Wal, answers: &Answers) -> b
         last: &LastLocked::default(),
         answers: &answers,
         config: &s.cluster,
+        backlog: 0,
     });
     result.is_ok()
 }
@@ -240,6 +241,7 @@ pub fn fence(model: &Votes, state: &State, n: u8, promise: Option<Promise>) -> S
                     wal_epoch: Epoch(p.wal_epoch.into()),
                     timeline: Timeline(p.timeline.into()),
                     lsn: Lsn(p.lsn.into()),
+                    backlog: 0,
                 },
             ),
             None => transactions::withdraw(&view(&state.store), &s),

@@ -1,11 +1,12 @@
 //! Counts the standbys that have disconnected from the leader and recorded that (a cut-off), and decides whether they
 //! suffice for a takeover.
 
-use super::election::{self, Verdict, is_near, preference, site_of};
+use super::election::{self, Verdict, preference, site_of};
 use super::tenure;
 use crate::config::{ClusterConfig, Settings, Tags};
 use crate::core::seen::LastLocked;
 use crate::dcs::ClusterView;
+use crate::dcs::FenceEntry;
 use crate::ids::{Epoch, MemberName};
 use crate::wal::{Lsn, Timeline};
 
@@ -51,12 +52,18 @@ pub fn of_a_leader(view: &ClusterView, timeline: Timeline) -> bool {
         .is_none_or(|claimed| timeline <= claimed)
 }
 
+/// Whether this cut-off counts against the leader of `epoch`. If the leader has written `/sync` since, it may have
+/// listed a member that was rebuilt, and knows nothing of the cut-off (guarantee S3).
+pub fn counts(view: &ClusterView, entry: &FenceEntry, epoch: Epoch) -> bool {
+    entry.promise.epoch == epoch && Some(entry.modified) >= view.sync.modified
+}
+
 /// A standby that has disconnected from the leader and recorded that in etcd.
 struct Promiser {
     name: MemberName,
     end: (Timeline, Lsn),
     barred: Option<Verdict>,
-    preference: (i64, bool),
+    preference: election::Preference,
 }
 
 /// The members of `/sync` that have recorded their disconnection from the leader of `epoch`, best candidate first.
@@ -66,7 +73,7 @@ fn promised(view: &ClusterView, config: &ClusterConfig, epoch: Epoch) -> Vec<Pro
     let mut list: Vec<_> = view
         .fences
         .iter()
-        .filter(|(name, entry)| view.sync.lists(name) && entry.promise.epoch == epoch)
+        .filter(|(name, entry)| view.sync.lists(name) && counts(view, entry, epoch))
         .filter(|(_, entry)| of_a_leader(view, entry.promise.timeline))
         .map(|(name, entry)| {
             let end = (entry.promise.timeline, entry.promise.lsn);
@@ -75,7 +82,13 @@ fn promised(view: &ClusterView, config: &ClusterConfig, epoch: Epoch) -> Vec<Pro
                 name: name.clone(),
                 end,
                 barred: election::barred(view, config, name, end),
-                preference: preference(&tags.unwrap_or_default(), is_near(view, name, site)),
+                preference: preference(
+                    view,
+                    name,
+                    &tags.unwrap_or_default(),
+                    entry.promise.backlog,
+                    site,
+                ),
             }
         })
         .collect();
@@ -88,8 +101,8 @@ fn promised(view: &ClusterView, config: &ClusterConfig, epoch: Epoch) -> Vec<Pro
 
 /// How many synchronous standbys must disconnect from the leader so that it cannot commit: `quorum` of `/sync` plus
 /// one. That is `|S| - k + 1` if commits wait for `k` of the standbys `S`.
-pub fn needed(view: &ClusterView) -> usize {
-    usize::try_from(view.sync.quorum)
+pub fn needed(view: &ClusterView, config: &ClusterConfig) -> usize {
+    usize::try_from(election::quorum(view, config))
         .unwrap_or(usize::MAX)
         .saturating_add(1)
 }
@@ -107,7 +120,10 @@ pub fn takeover_set(
     skip: usize,
 ) -> Result<Vec<MemberName>, usize> {
     let mut all = promised(view, config, epoch);
-    let spare = all.len().checked_sub(needed(view)).ok_or(all.len())?;
+    let spare = all
+        .len()
+        .checked_sub(needed(view, config))
+        .ok_or(all.len())?;
     let may_lead = all.iter().take(spare + 1).enumerate();
     let may_lead: Vec<usize> = may_lead
         .filter_map(|(index, promiser)| promiser.barred.is_none().then_some(index))
@@ -124,6 +140,10 @@ pub fn may_vote(view: &ClusterView, me: &MemberName, wal_epoch: Epoch) -> bool {
         view.sync.lists(me) && wal_epoch == entry.record.epoch && entry.record.members.contains(me)
     })
 }
+
+/// A leader's silence counts from at most this long before it was challenged. Until the challenge its checks in etcd
+/// succeed, so it cannot know that its standbys miss it.
+pub const CHALLENGE_DELAY: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// How long a leader with a lease of `lease_ms` may be unresponsive before its standbys disconnect
 /// from it. This is `suspect_ms`, plus the amount by which the lease is longer than configured (at

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 /// How long to wait for a peer that is replaying its local WAL, if no acknowledged commit depends on it. A
 /// promotion has to wait for the end of replay just as long.
-const REPLAY_GRACE: Duration = Duration::from_secs(10);
+pub const REPLAY_GRACE: Duration = Duration::from_secs(10);
 
-/// How long a member of another site leaves the lock to one in the site of the last leader. A member there that takes
-/// part in the race needs only a fraction of this time.
-const SITE_GRACE: Duration = Duration::from_secs(2);
+/// How long the lock is left to a member that is fitter, or in the site of the last leader. A member that takes part in
+/// the race needs only a fraction of this time.
+const TIE_GRACE: Duration = Duration::from_secs(2);
 
 /// How long the lock is left to a member with a higher `failover_priority`, which may be unable to take it. That member
 /// may first wait for [`REPLAY_GRACE`] and `primary_race_backoff`.
@@ -80,7 +80,8 @@ impl Elected {
     pub fn delay(&self, config: &ClusterConfig) -> Duration {
         match self.verdict {
             Verdict::PeerReplays { .. } => REPLAY_GRACE,
-            Verdict::PeerInLeadersSite { .. } => SITE_GRACE,
+            Verdict::PeerInLeadersSite { .. } | Verdict::PeerIsFitter { .. } => TIE_GRACE,
+            Verdict::LeaderRecovers { .. } => config.primary_start_timeout,
             Verdict::HigherPriority { .. } => PRIORITY_GRACE + config.primary_race_backoff,
             _ => Duration::ZERO,
         }

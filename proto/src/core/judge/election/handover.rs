@@ -1,7 +1,8 @@
 //! Whether a leader may step down, and in whose favour.
 
-use super::{is_near, lag, needs_votes, preference, site_of, sync_active};
+use super::{lag, needs_votes, preference, site_of, sync_active};
 use crate::config::{ClusterConfig, Tags};
+use crate::core::judge::remedy::divergence;
 use crate::core::seen::PeerAnswer;
 use crate::dcs::{ClusterView, Trouble};
 use crate::ids::MemberName;
@@ -98,10 +99,13 @@ impl Successors {
         }
     }
 
-    /// Whether a member is ineligible only because it lags.
-    pub fn may_catch_up(&self) -> bool {
-        let behind = |(_, why): &(MemberName, Unfit)| matches!(why, Unfit::Behind(_));
-        self.unfit.iter().any(behind)
+    /// The smallest lag in bytes among the members that are ineligible only because they lag.
+    pub fn least_lag(&self) -> Option<u64> {
+        let behind = |(_, why): &(MemberName, Unfit)| match why {
+            Unfit::Behind(bytes) => Some(*bytes),
+            _ => None,
+        };
+        self.unfit.iter().filter_map(behind).min()
     }
 }
 
@@ -113,7 +117,8 @@ pub fn failover_possible(question: &Handover<'_>) -> Successors {
         ..Successors::default()
     };
     if needs_votes(question.view, question.config) && candidate.is_none() {
-        let quorum = usize::try_from(question.view.sync.quorum).unwrap_or(usize::MAX);
+        let quorum =
+            usize::try_from(super::quorum(question.view, question.config)).unwrap_or(usize::MAX);
         result.needed = quorum.saturating_add(1);
     }
     for name in question.view.members.keys() {
@@ -148,7 +153,7 @@ fn unfit(question: &Handover<'_>, name: &MemberName) -> Option<Unfit> {
     let Some(status) = question.answers.get(name).and_then(|a| a.status.as_ref()) else {
         return Some(Unfit::Unreachable);
     };
-    if status.agent_only {
+    if status.agent_only || status.locked_out {
         return Some(Unfit::Unreachable);
     }
     if Tags(status.tags.clone()).nofailover() {
@@ -160,13 +165,21 @@ fn unfit(question: &Handover<'_>, name: &MemberName) -> Option<Unfit> {
     let behind = match question.at_least {
         Some(lsn) => Some(lsn.bytes_ahead_of(status.position)).filter(|bytes| *bytes > 0),
         None => {
-            let written = question.written.max(lag::published(view));
-            let behind = written.bytes_ahead_of(status.position);
-            Some(behind).filter(|bytes| *bytes > config.maximum_lag_on_failover)
+            let behind = question.written.bytes_ahead_of(status.position);
+            let behind = Some(behind).filter(|bytes| *bytes > config.maximum_lag_on_failover);
+            behind.max(lag::excessive(view, config, status.position))
         }
     };
     if let Some(bytes) = behind {
         return Some(Unfit::Behind(bytes));
+    }
+    let diverged =
+        |timeline| divergence::reported(&view.history, timeline, status.position, status.backlog);
+    if !question.any_member
+        && config.standby_cluster.is_none()
+        && status.timeline.and_then(diverged).is_some()
+    {
+        return Some(Unfit::OldTimeline(status.timeline));
     }
     let cluster = view
         .history
@@ -177,18 +190,23 @@ fn unfit(question: &Handover<'_>, name: &MemberName) -> Option<Unfit> {
 }
 
 /// The successor that a leader chooses if no candidate was named: the eligible member with the most
-/// WAL. Ties are broken by membership in `/sync`, then by [`preference`], then by name.
+/// WAL. Ties are broken by membership in `/sync`, then by [`preference`], then by name. In a switchover the preference comes
+/// first.
 pub fn best_candidate(question: &Handover<'_>) -> Option<MemberName> {
     let site = site_of(question.view, question.me);
     let rank = |name: &MemberName| {
         let status = question.answers.get(name).and_then(|a| a.status.as_ref());
         let tags = status.map(|s| Tags(s.tags.clone())).unwrap_or_default();
         let position = status.map_or(Lsn::NONE, |s| s.position);
-        let near = is_near(question.view, name, site);
+        let backlog = status.map_or(0, |s| s.backlog);
+        let preference = preference(question.view, name, &tags, backlog, site);
+        // A working primary sends the rest of its WAL before it hands over.
+        let planned = question.written != Lsn::NONE;
         (
+            planned.then_some(preference),
             position,
             question.view.sync.lists(name),
-            preference(&tags, near),
+            preference,
         )
     };
     // `max_by_key` returns the last of equal elements, so reverse the sorted list to let the first
@@ -198,4 +216,22 @@ pub fn best_candidate(question: &Handover<'_>) -> Option<MemberName> {
         .into_iter()
         .rev()
         .max_by_key(rank)
+}
+
+/// Why the candidate of a switchover in pause would not be elected. The stopped leader's end of WAL is no proof there,
+/// because an operator may start that server again.
+pub fn lacks_voters(
+    view: &ClusterView,
+    config: &ClusterConfig,
+    answers: &BTreeMap<MemberName, PeerAnswer>,
+) -> Option<String> {
+    let votes = |(name, answer): &(&MemberName, &PeerAnswer)| {
+        view.sync.lists(name) && super::responded(Some(answer)).is_some()
+    };
+    let (have, need) = (
+        answers.iter().filter(votes).count() as u64,
+        u64::from(super::quorum(view, config)) + 1,
+    );
+    (config.pause && needs_votes(view, config) && have < need)
+        .then(|| format!("in pause the agents of {need} synchronous standbys must respond, not only {have}: start them, or resume first"))
 }

@@ -11,11 +11,12 @@ mod preference;
 mod tally;
 mod verdict;
 
-pub use elected::{Elected, Proof};
-pub use handover::{Handover, Successors, Unfit, best_candidate, failover_possible};
-pub use preference::{is_near, preference, site_of};
+pub use elected::{Elected, Proof, REPLAY_GRACE};
+pub use handover::{Handover, Successors, Unfit, best_candidate, failover_possible, lacks_voters};
+pub use preference::{Preference, is_near, preference, site_of};
 pub use verdict::Verdict;
 
+use super::remedy::divergence;
 use super::{failsafe, lag};
 use crate::config::{ClusterConfig, SyncMode, Tags};
 use crate::core::seen::{LastLocked, PeerAnswer, PeerStatus};
@@ -36,6 +37,8 @@ pub struct Race<'a> {
     pub tags: &'a Tags,
     /// The local member's position, [`lag::position`].
     pub position: Lsn,
+    /// The bytes before `position` that the local member has not replayed.
+    pub backlog: u64,
     /// The local member's timeline.
     pub timeline: Option<Timeline>,
     /// The current etcd keys. A request in `/failover` is omitted unless it is [due](due_request).
@@ -91,7 +94,19 @@ pub fn lateness_max(config: &ClusterConfig) -> Duration {
 /// `on` while `/sync` still has a quorum, because the primary that wrote the key did not wait for every listed standby.
 fn needs_votes(view: &ClusterView, config: &ClusterConfig) -> bool {
     sync_active(view, config)
-        && (config.synchronous_mode == SyncMode::Quorum || view.sync.quorum > 0)
+        && (config.synchronous_mode == SyncMode::Quorum || quorum(view, config) > 0)
+}
+
+/// How many other listed standbys must confirm that they are not ahead of a listed candidate.
+///
+/// PostgreSQL counts connections, not standbys, and only a slot keeps a standby that has reconnected from counting
+/// twice. Without slots a commit is therefore known to be on one standby only, and all must vote (guarantee S3).
+pub fn quorum(view: &ClusterView, config: &ClusterConfig) -> u32 {
+    let others = u32::try_from(view.sync.standbys.len().saturating_sub(1)).unwrap_or(u32::MAX);
+    match config.use_slots {
+        true => view.sync.quorum,
+        false => view.sync.quorum.max(others),
+    }
 }
 
 /// The initial vote count of `me`: 0 if `/sync` names it, otherwise -1, because it then needs one more vote.
@@ -121,7 +136,7 @@ fn not_counted_on(
     config: &ClusterConfig,
     name: &MemberName,
 ) -> Option<Verdict> {
-    if failsafe::may_continue_without(view, config, name) {
+    if failsafe::bars(view, config, name) {
         return Some(Verdict::NotInFailsafe);
     }
     let listed = sync_active(view, config) && config.synchronous_mode == SyncMode::On;
@@ -158,6 +173,16 @@ impl Race<'_> {
         }
         names.remove(self.me);
         names
+    }
+
+    /// Whether a member with this WAL would discard the commits of a later leader. With synchronous commits `/sync`
+    /// shows whether there are any.
+    fn has_diverged(&self, timeline: Option<Timeline>, position: Lsn, backlog: u64) -> bool {
+        !sync_active(self.view, self.config)
+            && self.config.standby_cluster.is_none()
+            && timeline.is_some_and(|timeline| {
+                divergence::reported(&self.view.history, timeline, position, backlog).is_some()
+            })
     }
 
     /// Whether the peer compares timelines before WAL positions in an election, as garden-agent does. A peer without a
@@ -205,7 +230,7 @@ fn responded(answer: Option<&PeerAnswer>) -> Option<&PeerStatus> {
 
 /// Whether the member could be promoted. One that could not still votes.
 fn is_candidate(status: &PeerStatus) -> bool {
-    !Tags(status.tags.clone()).nofailover() && !status.watchdog_failed
+    !Tags(status.tags.clone()).nofailover() && !status.watchdog_failed && !status.locked_out
 }
 
 /// The result of [`elect`], for display.
@@ -239,6 +264,12 @@ pub fn elect(race: &Race<'_>) -> Result<Elected, Verdict> {
     not_counted_on(view, config, me).map_or_else(|| compare(race, Ballot::Automatic), Err)
 }
 
+/// Whether the candidate of a manual failover compares its WAL with the other voters. An operator who names a listed
+/// standby does not expect a loss.
+pub fn weighs_failover(view: &ClusterView, config: &ClusterConfig, candidate: &MemberName) -> bool {
+    sync_active(view, config) && quorum(view, config) > 0 && view.sync.lists(candidate)
+}
+
 /// Like [`elect`], with a request in `/failover`. The lock is left to a reachable candidate; the caller limits for how
 /// long.
 fn stand_on_request(race: &Race<'_>, request: &FailoverRecord) -> Result<Elected, Verdict> {
@@ -247,19 +278,7 @@ fn stand_on_request(race: &Race<'_>, request: &FailoverRecord) -> Result<Elected
     } = *race;
     if let Some(candidate) = &request.candidate {
         if candidate == me {
-            // A voter may lack commits that other voters acknowledged. Only a manual failover accepts that loss, a
-            // switchover does not.
-            if request.is_switchover() && needs_votes(view, config) {
-                return compare(race, Ballot::Requested);
-            }
-            let proof = match request.is_switchover() {
-                true => Proof::without_votes(race)?,
-                false => Proof::Operator,
-            };
-            return Ok(Elected {
-                proof,
-                verdict: Verdict::Requested,
-            });
+            return stand_as_candidate(race, request);
         }
         if config.pause {
             return Err(Verdict::Paused);
@@ -311,6 +330,23 @@ fn stand_on_request(race: &Race<'_>, request: &FailoverRecord) -> Result<Elected
     compare(race, Ballot::Requested)
 }
 
+/// The election for the member that the request names. A voter may lack commits that other voters acknowledged. A
+/// switchover then fails, and a manual failover accepts the loss if those voters are down.
+fn stand_as_candidate(race: &Race<'_>, request: &FailoverRecord) -> Result<Elected, Verdict> {
+    let proof = match request.is_switchover() {
+        true if needs_votes(race.view, race.config) => return compare(race, Ballot::Requested),
+        true => Proof::without_votes(race)?,
+        false if weighs_failover(race.view, race.config, race.me) => {
+            return tally::for_failover(race);
+        }
+        false => Proof::Operator,
+    };
+    Ok(Elected {
+        proof,
+        verdict: Verdict::Requested,
+    })
+}
+
 /// Compares this member's WAL position with those of the other members, and decides whether it may take the lock.
 fn compare(race: &Race<'_>, ballot: Ballot) -> Result<Elected, Verdict> {
     let Race { view, config, .. } = *race;
@@ -322,12 +358,19 @@ fn compare(race: &Race<'_>, ballot: Ballot) -> Result<Elected, Verdict> {
     if let Some(verdict) = old_timeline(view, config, race.timeline) {
         return Err(verdict);
     }
+    if race.has_diverged(race.timeline, race.position, race.backlog) {
+        return Err(Verdict::Diverged);
+    }
     tally::count(race, ballot)?.result(race)
 }
 
 /// Whether this member was the last primary. It then has every acknowledged commit.
 fn led_last(race: &Race<'_>) -> bool {
-    let (view, member, on) = (race.view, race.me, race.timeline);
+    was_last_primary(race, race.me, race.timeline)
+}
+
+fn was_last_primary(race: &Race<'_>, member: &MemberName, on: Option<Timeline>) -> bool {
+    let view = race.view;
     let was_leader = view
         .sync
         .leader
@@ -380,7 +423,15 @@ fn comparable(race: &Race<'_>, status: &PeerStatus) -> bool {
 /// Before the first promotion `/history` is empty, and the leader's own timeline is used. `last`
 /// remembers that timeline, because the member key no longer shows it once the server has stopped.
 pub fn claimed_timeline(view: &ClusterView, last: &LastLocked) -> Option<Timeline> {
-    let record = &view.record.as_ref()?.record;
+    let Some(entry) = &view.record else {
+        // The key was deleted. `/sync` shows that no other member has led since.
+        let known = last.native
+            && last.leader.is_some()
+            && view.sync.leader == last.leader
+            && all_ours(view);
+        return view.highest_timeline().max(last.timeline).filter(|_| known);
+    };
+    let record = &entry.record;
     let native = super::tenure::is_native(view)
         && all_ours(view)
         && last

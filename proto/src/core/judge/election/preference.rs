@@ -4,13 +4,48 @@ use super::{Race, Verdict};
 use crate::config::Tags;
 use crate::core::seen::PeerStatus;
 use crate::dcs::ClusterView;
+use crate::dcs::Trouble;
 use crate::ids::MemberName;
+use std::cmp::Reverse;
 
-/// How much a member is preferred to others with the same WAL position: by its `failover_priority`, then because it is
-/// in the site of the last leader. This is used for a race, for a takeover by quorum, and for the successor that a
-/// leader chooses.
-pub fn preference(tags: &Tags, is_near: bool) -> (i64, bool) {
-    (tags.failover_priority(), is_near)
+/// A backlog of fewer bytes is replayed in a moment, or is an incomplete record.
+const BACKLOG_MIN: u64 = 256 << 10;
+
+/// How much a member is preferred to others with the same WAL position; the first field that differs decides. This is
+/// used for a race, for a takeover by quorum, and for the successor that a leader chooses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Preference {
+    works: bool,
+    priority: i64,
+    /// The order of magnitude of the replay backlog, so that two samples of a busy standby mostly agree.
+    backlog: Reverse<Option<u32>>,
+    has_room: bool,
+    is_near: bool,
+}
+
+impl Preference {
+    /// Whether the member's disk or its replay backlog would delay the first commit.
+    pub fn is_slow(&self) -> bool {
+        !self.works || self.backlog.0.is_some()
+    }
+}
+
+/// The preference for a member that has `backlog` bytes to replay. `site` is that of the last leader.
+pub fn preference(
+    view: &ClusterView,
+    name: &MemberName,
+    tags: &Tags,
+    backlog: u64,
+    site: Option<&str>,
+) -> Preference {
+    let trouble = view.member(name).and_then(|member| member.trouble);
+    Preference {
+        works: !trouble.is_some_and(Trouble::is_outage),
+        priority: tags.failover_priority(),
+        backlog: Reverse((backlog / BACKLOG_MIN).checked_ilog(4)),
+        has_room: trouble.is_none(),
+        is_near: is_near(view, name, site),
+    }
 }
 
 /// The site that a member has published.
@@ -33,17 +68,30 @@ pub(super) fn preferred(
     let leader = race.last.leader.as_ref();
     let published = leader.and_then(|leader| site_of(race.view, leader));
     let site = published.or(race.last.site.as_deref());
-    let near = |name| is_near(race.view, name, site);
-    let its = preference(&Tags(status.tags.clone()), near(peer));
-    let mine = preference(race.tags, near(race.me));
+    let its = preference(
+        race.view,
+        peer,
+        &Tags(status.tags.clone()),
+        status.backlog,
+        site,
+    );
+    let mine = preference(race.view, race.me, race.tags, race.backlog, site);
     let peer = peer.clone();
     match status.position == race.position && its > mine {
-        true if its.0 > mine.0 => Some(Verdict::HigherPriority {
+        true if its.priority > mine.priority => Some(Verdict::HigherPriority {
             peer,
-            its: its.0,
-            mine: mine.0,
+            its: its.priority,
+            mine: mine.priority,
         }),
-        true => Some(Verdict::PeerInLeadersSite { peer }),
+        true if its
+            == (Preference {
+                is_near: true,
+                ..mine
+            }) =>
+        {
+            Some(Verdict::PeerInLeadersSite { peer })
+        }
+        true => Some(Verdict::PeerIsFitter { peer }),
         false => None,
     }
 }

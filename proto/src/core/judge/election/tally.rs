@@ -4,7 +4,10 @@ use super::{
     Ballot, Elected, Proof, Race, Verdict, claimed_timeline, comparable, initial_votes,
     is_candidate, led_last, needs_votes, peer_is_better, preference, responded, sync_active,
 };
+use super::{quorum, was_last_primary};
 use crate::core::judge::failsafe;
+use crate::core::seen::PeerStatus;
+use crate::dcs::PgState;
 use crate::dcs::RecordState;
 use crate::ids::MemberName;
 use crate::wal::Lsn;
@@ -15,9 +18,11 @@ pub(super) struct Tally {
     votes: i64,
     /// Whether the last leader has more WAL than we have.
     former_is_ahead: bool,
+    /// Whether the last primary has confirmed that we have all its WAL.
+    former_confirms: bool,
     /// A peer whose end of WAL is not known yet.
     replays: Option<MemberName>,
-    /// The verdict for a peer with the same position in the last leader's site.
+    /// The verdict for a peer with the same position that is fitter, or in the last leader's site.
     nearer: Option<Verdict>,
     /// The verdict for a peer with the same position and a higher priority.
     outranked: Option<Verdict>,
@@ -47,6 +52,7 @@ pub(super) fn count(race: &Race<'_>, ballot: Ballot) -> Result<Tally, Verdict> {
         };
         let voter = voting && view.sync.lists(&peer);
         let is_final = !status.is_primary && !status.lower_bound && status.position != Lsn::NONE;
+        tally.former_confirms |= voting && is_final && has_all_wal_of(race, &peer, status);
         if !is_candidate(status) {
             let confirms = is_final && peer_is_better(race, &peer, status).is_none();
             tally.votes += i64::from(voter && confirms && comparable(race, status));
@@ -56,7 +62,8 @@ pub(super) fn count(race: &Race<'_>, ballot: Ballot) -> Result<Tally, Verdict> {
             return Err(Verdict::PeerIsPrimary { peer });
         }
         // Deferring to a peer that must not lead would leave the cluster without a leader.
-        let may_lead = !failsafe::may_continue_without(view, config, &peer);
+        let may_lead = !failsafe::bars(view, config, &peer)
+            && !race.has_diverged(status.timeline, status.position, status.backlog);
         if !active && !may_lead {
             continue;
         }
@@ -82,8 +89,8 @@ pub(super) fn count(race: &Race<'_>, ballot: Ballot) -> Result<Tally, Verdict> {
         let may_block = !named && may_lead && !is_former(&peer) && (voter || !voting);
         if let Some(verdict) = preference::preferred(race, &peer, status).filter(|_| may_block) {
             match verdict {
-                Verdict::PeerInLeadersSite { .. } => tally.nearer.get_or_insert(verdict),
-                _ => tally.outranked.get_or_insert(verdict),
+                Verdict::HigherPriority { .. } => tally.outranked.get_or_insert(verdict),
+                _ => tally.nearer.get_or_insert(verdict),
             };
         }
         tally.votes += i64::from(voter && comparable(race, status));
@@ -93,7 +100,7 @@ pub(super) fn count(race: &Race<'_>, ballot: Ballot) -> Result<Tally, Verdict> {
 
 impl Tally {
     fn proof(&self, race: &Race<'_>) -> Result<Proof, Verdict> {
-        let need = race.view.sync.quorum;
+        let need = quorum(race.view, race.config);
         if !needs_votes(race.view, race.config) {
             Proof::without_votes(race)
         } else if !self.former_is_ahead && led_last(race) {
@@ -102,6 +109,8 @@ impl Tally {
             Ok(Proof::FinalWal)
         } else if self.votes >= i64::from(need) {
             Ok(Proof::Votes)
+        } else if self.former_confirms {
+            Ok(Proof::FinalWal)
         } else if let Some(peer) = self.replays.clone() {
             Err(Verdict::PeerReplays {
                 peer,
@@ -120,11 +129,13 @@ impl Tally {
         // If we need no votes, a preferred peer still does, and cannot count its own.
         let only_we_can_win = needs_votes(race.view, race.config)
             && proof != Proof::Votes
-            && self.votes <= i64::from(race.view.sync.quorum);
+            && self.votes <= i64::from(quorum(race.view, race.config));
         let outranked = self.outranked.filter(|_| !only_we_can_win);
         let replays = self.replays.filter(|_| proof == Proof::Asynchronous);
         let replays = replays.map(|peer| Verdict::PeerReplays { peer, enough: true });
-        let verdict = outranked
+        let verdict = recovering_leader(race)
+            .filter(|_| proof == Proof::Asynchronous)
+            .or(outranked)
             .or(replays)
             .or(self.nearer)
             .unwrap_or(Verdict::Best);
@@ -150,4 +161,65 @@ fn has_final_wal(race: &Race<'_>) -> bool {
                 && race.timeline == Some(timeline)
                 && race.position == end
         })
+}
+
+/// Whether `peer` was the last primary, and we have all its WAL. We may have more only if we cannot replay that, as
+/// with an incomplete record. Otherwise the peer was restored from a backup, and proves nothing (guarantee S3).
+fn has_all_wal_of(race: &Race<'_>, peer: &MemberName, status: &PeerStatus) -> bool {
+    was_last_primary(race, peer, status.timeline)
+        && status.timeline == race.timeline
+        && status.position < race.position
+        && race.position.bytes_ahead_of(status.position) == race.backlog
+}
+
+/// The verdict if the last leader has not released the lock, and its agent is starting PostgreSQL again. The worst
+/// case: the recovery hangs, and there is no primary for `primary_start_timeout`, as after a crash of the postmaster.
+fn recovering_leader(race: &Race<'_>) -> Option<Verdict> {
+    let record = &race.view.record.as_ref()?.record;
+    let (member, answer) = (
+        race.view.member(&record.owner)?,
+        race.answers.get(&record.owner)?,
+    );
+    // Its key may show the end of the start before its response does.
+    let starts = member.state.as_deref() == Some(PgState::Starting.as_str())
+        || (member.is_running() && !member.is_primary());
+    let recovers = match &answer.status {
+        // After an outage of etcd, its key may still be that of its previous agent.
+        Some(status) => {
+            is_candidate(status)
+                && (status.lower_bound || status.starting || (starts && status.agent_only))
+        }
+        None => starts && answer.open && !answer.retry,
+    };
+    let applies = record.state == RecordState::Held
+        && race.view.failover.is_none()
+        && !member.trouble.is_some_and(|trouble| trouble.is_outage())
+        && race.config.standby_cluster.is_none();
+    (applies && recovers).then(|| Verdict::LeaderRecovers {
+        peer: record.owner.clone(),
+    })
+}
+
+/// The election for a voter that a manual failover names. The request replaces the votes of members that are down, but
+/// does not overrule a voter that could take over with more commits.
+pub(super) fn for_failover(race: &Race<'_>) -> Result<Elected, Verdict> {
+    let mut verdict = Verdict::Requested;
+    for peer in race.electorate(Ballot::Requested) {
+        let trouble = race.view.member(&peer).and_then(|member| member.trouble);
+        let works = !trouble.is_some_and(|trouble| trouble.is_outage());
+        let able = |status: &&PeerStatus| works && is_candidate(status) && !status.is_primary;
+        let Some(status) = responded(race.answers.get(&peer)).filter(able) else {
+            continue;
+        };
+        if let Some(better) = peer_is_better(race, &peer, status) {
+            return Err(better);
+        }
+        if status.lower_bound {
+            verdict = Verdict::PeerReplays { peer, enough: true };
+        }
+    }
+    Ok(Elected {
+        proof: Proof::Operator,
+        verdict,
+    })
 }

@@ -81,6 +81,18 @@ pub enum Verdict {
         /// The name of the peer.
         peer: MemberName,
     },
+    /// A peer with the same position has a healthier disk, or less WAL to replay. We wait for it for a limited time.
+    PeerIsFitter {
+        /// The name of the peer.
+        peer: MemberName,
+    },
+    /// The last leader is back, and may have asynchronous commits that we lack. We wait for `primary_start_timeout`.
+    LeaderRecovers {
+        /// The name of the last leader.
+        peer: MemberName,
+    },
+    /// The member's WAL goes beyond a switch point in `/history`, so it lacks every commit since that failover.
+    Diverged,
     /// A peer was restarted and replays its own WAL: its final position is not known yet.
     PeerReplays {
         /// The name of the peer.
@@ -149,6 +161,15 @@ impl std::fmt::Display for Verdict {
                 f,
                 "{peer} has the same WAL position and is in the site of the last leader"
             ),
+            Self::PeerIsFitter { peer } => write!(
+                f,
+                "{peer} has the same WAL position, and a healthier disk or less WAL to replay"
+            ),
+            Self::LeaderRecovers { peer } => write!(
+                f,
+                "the last leader, {peer}, is recovering and may have more commits"
+            ),
+            Self::Diverged => f.write_str("my WAL has diverged from that of the last leader"),
             Self::PeerReplays { peer, .. } => write!(
                 f,
                 "{peer} was restarted and replays its own WAL: its final position is not known yet"

@@ -385,5 +385,16 @@ pub fn pre_promotion(view: &ClusterView, me: &MemberName, strict: bool) -> Strin
     }
 }
 
+/// The voters and the quorum that `/sync` needs before our promotion, if a voter [may have
+/// diverged](super::sync::may_have_diverged). We have every commit, so the votes of all remaining voters suffice.
+pub fn without_diverged(view: &ClusterView, me: &MemberName) -> Option<(Vec<String>, u32)> {
+    let listed = key_names(view).into_iter();
+    let (diverged, mut voters): (Names, Names) =
+        listed.partition(|name| super::sync::may_have_diverged(view, me, name));
+    voters.insert(me.as_str().to_owned());
+    let quorum = view.sync.quorum.min(size(&voters) - 1);
+    (!diverged.is_empty()).then(|| (voters.into_iter().collect(), quorum))
+}
+
 #[cfg(test)]
 mod tests;

@@ -5,6 +5,7 @@
 pub mod divergence;
 
 use crate::config::Settings;
+use crate::core::seen::ControlData;
 use crate::core::seen::{
     DataDir, Failure, JobEnd, LeftoverKind, Lineage, LocalPostgres, Process, Rejoin, RewindState,
 };
@@ -116,6 +117,12 @@ fn compared(facts: &RejoinFacts<'_>, rejoin: &mut Rejoin) -> Remedy {
             Remedy::Undecided
         }
     }
+}
+
+/// Whether this member rejoins without an operator if it diverges.
+pub fn is_automatic(s: &Settings, control: Option<&ControlData>) -> bool {
+    (can_rewind(s, control) || Allowed::from(s).on_divergence)
+        && !s.cluster.native.rewind_needs_approval
 }
 
 fn diverged(s: &Settings, local: &LocalPostgres, why: String) -> Remedy {

@@ -77,7 +77,7 @@ fn watch(
         return;
     }
     let (since, _) = *state.unused.get_or_insert((now, position));
-    let grace = grace(input, row);
+    let grace = grace(input, row, state.warned_unknown);
     if now.since(since) >= WARN_AFTER && !std::mem::replace(&mut state.warned_unused, true) {
         let fate = match grace {
             Some(grace) => format!(
@@ -96,7 +96,9 @@ fn watch(
 
 /// How long the slot may stay unused before it is dropped; `None` means forever. Dropping a logical slot on the leader
 /// would lose its changes. On a standby, such a slot is usually an abandoned one from its time as the leader.
-fn grace(input: &SlotInput<'_>, row: &SlotRow) -> Option<Duration> {
+/// On a standby leader, one that was never `used` has come with a copy of the data directory.
+fn grace(input: &SlotInput<'_>, row: &SlotRow, used: bool) -> Option<Duration> {
     let follows = input.view.leader.is_some() && !input.leads();
-    (follows || !row.logical).then(|| input.config.member_slots_ttl.max(SHORTEST_GRACE))
+    let copied = input.config.standby_cluster.is_some() && input.sample.in_recovery && !used;
+    (follows || copied || !row.logical).then(|| input.config.member_slots_ttl.max(SHORTEST_GRACE))
 }

@@ -45,6 +45,16 @@ pub fn candidates(
         .filter(|(name, entry)| !cascades(view, sample, name, &entry.record))
         .filter_map(|(name, entry)| {
             let sender = sender_of(sample, name.as_str())?;
+            // Guarantee S3: a diverged standby streams for a moment at each attempt. Patroni publishes its timeline late.
+            let timeline = entry
+                .record
+                .timeline
+                .filter(|_| entry.record.capabilities.is_some());
+            if sender.sync_state == "async"
+                && timeline.is_some_and(|its| Some(its) < sample.timeline)
+            {
+                return None;
+            }
             let tags = Tags(entry.record.tags.clone());
             Some(Candidate {
                 name: name.as_str().to_owned(),

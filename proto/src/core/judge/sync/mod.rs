@@ -19,9 +19,11 @@ pub(crate) use memory::InForce;
 use super::standby_names::{Form, placeholder, render_names};
 use crate::config::ClusterConfig;
 use crate::core::seen::{CommitWait, PeerAnswer, SqlSample, SyncMemory, Task};
+use crate::dcs::MemberRecord;
 use crate::dcs::{ClusterView, SyncRecord};
 use crate::ids::MemberName;
 use crate::time::MonoTime;
+use crate::wal::Timeline;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -210,6 +212,8 @@ pub fn step_on(input: &SyncInput<'_>, memory: &mut SyncMemory) -> SyncStep {
     let kept: Names = key
         .iter()
         .filter(|name| in_force.waits_for(name) && able.iter().any(|c| c.name == **name))
+        // Without slots the successor could count twice, in the place of this standby.
+        .filter(|name| config.use_slots || picked.contains(*name))
         .cloned()
         .collect();
     let proven = |c: &&Candidate| {
@@ -307,6 +311,25 @@ pub fn names_of_key(sync: &SyncRecord, strict: bool) -> String {
     }
 }
 
+/// Whether a standby in the previous leader's `/sync` may have missed a leadership. It may then still have our address,
+/// connect without a comparison, and acknowledge commits that it lacks. So we do not name it at our promotion
+/// (guarantee S3). A standby that its agent is starting gets an upstream only after a comparison.
+pub fn may_have_diverged(view: &ClusterView, me: &MemberName, standby: &str) -> bool {
+    let name = MemberName::new(spelled(view, standby));
+    let ours = view
+        .member(me)
+        .and_then(|member| member.timeline)
+        .or(view.history.cluster_timeline());
+    let is_behind = |member: &MemberRecord| {
+        member.timeline < ours && (member.timeline.is_some() || member.is_running())
+    };
+    name != *me
+        && !keeps_key(&view.sync, me)
+        && !keeps_key(&view.sync, &name)
+        && ours > Some(Timeline::FIRST)
+        && view.member(&name).is_none_or(is_behind)
+}
+
 /// What a candidate does in mode `on` before it promotes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PrePromotion {
@@ -323,7 +346,7 @@ pub fn pre_promotion(view: &ClusterView, me: &MemberName, strict: bool) -> PrePr
     if strict {
         standbys = key_names(view);
         standbys.extend(view.sync.leader.as_ref().map(|l| spelled(view, l.as_str())));
-        standbys.retain(|name| !me.same_standby(name));
+        standbys.retain(|name| !me.same_standby(name) && !may_have_diverged(view, me, name));
     }
     let standbys: Vec<String> = standbys.into_iter().collect();
     let record = SyncRecord {

@@ -6,9 +6,11 @@ mod suspicion;
 mod switchover;
 
 use super::context::Context;
+use super::steps::peers;
 use super::steps::{configure, upstream};
 use super::{rejoin, requests};
 use crate::core::decision::Action;
+use crate::core::judge::lag;
 use crate::core::reason::Reason;
 use crate::core::rules::steps::upstream::Source;
 use crate::core::seen::{SqlSample, Upstream};
@@ -123,4 +125,30 @@ pub fn do_not_connect_for_ever(cx: &mut Context) {
     if waited.is_some_and(|waited| waited >= CONNECT_LIMIT) && needed {
         cx.push(Action::EndReceiver(CONNECT_LIMIT));
     }
+}
+
+/// Notes whether WAL arrives. While only the leader lacks etcd, its position is compared with ours, so that a
+/// synchronous standby gives no grants to a leader whose commits cannot reach it.
+pub fn watch_arrivals(cx: &mut Context) {
+    let Some(sample) = cx.sample() else { return };
+    let awaited = cx.seen.dcs.confirmed
+        && cx
+            .view()
+            .is_some_and(|view| view.sync.lists(&cx.settings.me));
+    let caller = cx.seen.failsafe_caller.as_ref().filter(|_| awaited);
+    let leaders = caller
+        .and_then(|caller| cx.leader_without_key(&caller.name))
+        .and_then(|leader| {
+            let (whom, now) = (peers::only(&leader.name), cx.seen.now);
+            peers::refresh(cx, &whom, now - peers::FRESH);
+            Some(
+                peers::received_from(cx, &leader.name, now - 3 * peers::FRESH)?
+                    .status
+                    .as_ref()?
+                    .position,
+            )
+        });
+    cx.memory
+        .stream
+        .observe(cx.seen.now, lag::position(sample), leaders);
 }

@@ -17,12 +17,14 @@
 
 use super::suspicion;
 use crate::core::decision::Action;
+use crate::core::judge::cut_offs::counts;
 use crate::core::judge::cut_offs::{may_vote, needed, not_applicable, of_a_leader, takeover_set};
 use crate::core::judge::election;
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
 use crate::core::rules::steps::{claim, doubt, outdated, withdraw};
 use crate::core::seen::{SqlSample, Suspicion, Task};
+use crate::dcs::ClusterView;
 use crate::dcs::{RecordEntry, RecordState};
 use crate::ids::{Epoch, MemberName};
 use std::time::Duration;
@@ -56,8 +58,13 @@ pub fn consider(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -> Op
     }
     let votes = may_vote(view, &cx.settings.me, cx.seen.postgres.wal_epoch)
         && !sample.closed
+// Guarantee S23: only the leader race asks the other members whether etcd was restored.
+&& !cx.memory.etcd.unproved
         && sample.timeline.is_some_and(|mine| of_a_leader(view, mine));
-    if entry.record.state != RecordState::Held || !votes {
+    // Until its first renewal, a leader that has switched from `/leader` may not know that it can be cut off.
+    let is_first = entry.record.seq == 0
+        && Duration::from_millis(entry.record.wait_ms()) >= cx.settings.cluster.timing.ttl();
+    if entry.record.state != RecordState::Held || !votes || is_first {
         return None;
     }
     suspicion::suspect(cx, entry, leader, sample)
@@ -95,7 +102,7 @@ fn promised_state(
         return Reason::EtcdNeverRead;
     };
     let epoch = entry.record.epoch;
-    let need = u32::try_from(needed(view)).unwrap_or(u32::MAX);
+    let need = u32::try_from(needed(view, &cx.settings.cluster)).unwrap_or(u32::MAX);
     cx.probe(Duration::from_millis(200));
     cx.wake_in(Duration::from_millis(200));
     let promised_at = cx.memory.suspicion.cut_off_since(cx.seen.now);
@@ -110,7 +117,7 @@ fn promised_state(
     if view
         .fences
         .get(&cx.settings.me)
-        .is_none_or(|f| f.promise.epoch != epoch)
+        .is_none_or(|key| !counts(view, key, epoch))
     {
         // Our `/fence` key is missing (the agent was restarted, or the write is in flight). It
         // needs our final WAL position, which is unknown until local WAL is replayed (S3).
@@ -119,6 +126,11 @@ fn promised_state(
         }
         return Reason::WaitPromises { have: 0, need };
     }
+    take_over(cx, view, epoch, need)
+}
+
+/// Takes the lock if there are `need` cut-offs, and we are the best of those standbys.
+fn take_over(cx: &mut Context, view: &ClusterView, epoch: Epoch, need: u32) -> Reason {
     let config = &cx.settings.cluster;
     if let Err(have) = takeover_set(view, config, epoch, 0) {
         cx.memory.suspicion.lacks_quorum();
@@ -140,6 +152,16 @@ fn promised_state(
         return Reason::LeaveToPromised { best: best.clone() };
     };
     let promise = view.fences.get(best).map(|entry| &entry.promise);
+    let backlog = promise.map_or(0, |promise| promise.backlog);
+    let is_slow = election::preference(view, best, &cx.settings.tags, backlog, None).is_slow();
+    if is_slow && skip == 0 && set.len() < view.sync.standbys.len() {
+        // A fitter standby may be about to disconnect.
+        let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
+        return Reason::WaitPromises {
+            have: count(set.len()),
+            need: count(view.sync.standbys.len()),
+        };
+    }
     let end = promise.map(|p| (p.timeline, p.lsn)).unwrap_or_default();
     if let Some(verdict) = election::barred(view, config, best, end) {
         return Reason::NotBest { verdict };

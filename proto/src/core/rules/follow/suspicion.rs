@@ -44,7 +44,8 @@ pub fn suspect(
     let since = cx.memory.suspicion.begin(now);
     cx.probe(Duration::from_millis(100));
     let streams = (sample.receiver.as_ref()).is_some_and(|r| r.status == "streaming");
-    let due = alive + cut_offs::silence_limit(entry.record.l_ms, &cx.settings.cluster);
+    let due = alive.max(seen - cut_offs::CHALLENGE_DELAY)
+        + cut_offs::silence_limit(entry.record.l_ms, &cx.settings.cluster);
     let Some(answer) = peers::received_from(cx, leader, since) else {
         return ask_at(cx, leader, now);
     };

@@ -27,6 +27,10 @@ pub fn let_go(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -> Opti
     if cx.settings.cluster.synchronous_mode != SyncMode::Quorum || !cx.is_native() {
         return None;
     }
+    // While the leader prepares its stop, its commits need this standby.
+    if cx.member(leader).is_some_and(|member| member.is_running()) {
+        return None;
+    }
     cx.probe(Duration::from_millis(20));
     if sample.receiver.is_some() {
         return None;

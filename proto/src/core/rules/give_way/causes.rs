@@ -1,6 +1,8 @@
 //! Why a leader gives way, since when, and how long each cause may last.
 
+use super::crash;
 use crate::core::judge::health;
+
 use crate::core::rules::context::Context;
 use crate::core::rules::handover;
 use crate::core::seen::{ControlState, DISK_SILENT, DataDir, Job, Sql, Task};
@@ -14,6 +16,7 @@ const UNREADABLE_LIMIT: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Cause {
     Crash,
+    Recovery,
     SlowStart,
     StuckPromotion,
     HungRestart,
@@ -25,23 +28,32 @@ pub enum Cause {
 pub type Finding = (Cause, MonoTime, Duration);
 
 pub fn findings(cx: &Context) -> impl Iterator<Item = Finding> + use<> {
-    let rows = [crash, stuck_promotion, stall, slow_start, unreadable];
+    let rows = [
+        crash,
+        recovery,
+        stuck_promotion,
+        stall,
+        slow_start,
+        unreadable,
+    ];
     let automatic = rows.map(|row| row(cx).filter(|_| !cx.paused()));
     // This one also serves an operator's request, so it applies in pause.
     automatic.into_iter().chain([hung_restart(cx)]).flatten()
 }
 
-/// A synchronous standby is writable sooner than crash recovery could finish. This is tried once: if no member takes
-/// the lock, or a nonzero `primary_start_timeout` is configured, PostgreSQL is restarted locally.
+/// A standby is writable sooner than a dead postmaster could recover. This is tried once: if no member takes the lock,
+/// PostgreSQL is restarted locally.
 fn crash(cx: &Context) -> Option<Finding> {
-    let cluster = &cx.settings.cluster;
     let down = cx.is_down() && cx.seen.job.is_none() && !cx.stopped_to_hand_over();
-    let fast = matches!(cx.memory.role, Some(PgRole::Primary | PgRole::Promoted))
-        && cluster.is_synchronous()
-        && !cluster.primary_start_timeout_chosen
-        && cx.is_native();
-    let at_once = fast || cluster.primary_start_timeout.is_zero();
-    (down && at_once).then_some((Cause::Crash, cx.seen.now, Duration::ZERO))
+    (down && (cx.settings.cluster.primary_start_timeout.is_zero() || crash::may_hand_over(cx)))
+        .then_some((Cause::Crash, cx.seen.now, Duration::ZERO))
+}
+
+/// The postmaster survives a killed backend, and begins the recovery by itself.
+fn recovery(cx: &Context) -> Option<Finding> {
+    let recovers =
+        cx.seen.postgres.recovers && cx.alive() && cx.seen.job.is_none() && cx.request().is_none();
+    (recovers && crash::may_hand_over(cx)).then_some((Cause::Recovery, cx.seen.now, Duration::ZERO))
 }
 
 /// A server that merely does not respond to the monitoring query is not starting, and never causes a failover.
@@ -52,17 +64,18 @@ fn slow_start(cx: &Context) -> Option<Finding> {
         None => cx.alive() && matches!(cx.seen.postgres.sql, Sql::Rejecting | Sql::Refused),
     };
     // A timeout of zero asks for a failover after a crash, not after the clean stop of a restart or a switchover.
-    let requested = cx
-        .seen
-        .finished
-        .as_ref()
-        .is_some_and(|last| matches!(last.job, Job::Restart { .. }) && last.at == since);
+    let waited = cx.seen.finished.as_ref().and_then(|last| match last.job {
+        Job::Restart { timeout, .. } if last.at == since => Some(timeout),
+        _ => None,
+    });
     let control = cx.seen.postgres.control.as_ref();
     let crashed = control.is_some_and(|control| control.state == ControlState::InCrashRecovery);
-    let limit = match (requested || cx.stopped_to_hand_over()) && !crashed {
+    let limit = match (waited.is_some() || cx.stopped_to_hand_over()) && !crashed {
         true => cx.start_limit(),
         false => cx.settings.cluster.primary_start_timeout,
     };
+    // The job of a restart has already waited for its own timeout.
+    let limit = limit.saturating_sub(waited.unwrap_or_default());
     (starts && cx.request().is_none()).then_some((Cause::SlowStart, since, limit))
 }
 

@@ -3,7 +3,10 @@
 //! successor, or without etcd, the leader keeps trying.
 
 mod causes;
+mod crash;
 mod stuck;
+
+pub use crash::take_note;
 
 use self::causes::Cause;
 use super::context::Context;
@@ -44,6 +47,10 @@ pub fn decide(cx: &mut Context) -> Option<Reason> {
 fn choose(cx: &Context, round: &peers::Round, cause: Cause) -> Option<MemberName> {
     let has_room = |name: &MemberName| cx.member(name).is_some_and(|m| m.trouble.is_none());
     match cause {
+        Cause::Crash => crash::successor(cx, round),
+        Cause::Recovery => {
+            crash::successor(cx, round).filter(|name| crash::recovery_is_long(cx, round, name))
+        }
         Cause::StuckPromotion => stuck::successor_or_heir(cx, round),
         Cause::Stall(Trouble::DiskFull) => successor::best(cx, round).filter(has_room),
         _ => successor::best(cx, round),
@@ -71,6 +78,12 @@ fn leave(cx: &mut Context, cause: Cause, since: MonoTime, candidate: MemberName)
         Cause::Crash => {
             handover::abandon(cx);
             release::report_demotion(cx);
+            Reason::CrashFailover {
+                candidate: candidate.to_string(),
+            }
+        }
+        Cause::Recovery => {
+            down = down.aborting(None);
             Reason::CrashFailover {
                 candidate: candidate.to_string(),
             }

@@ -2,12 +2,16 @@
 
 use crate::core::judge::election;
 use crate::core::rules::context::Context;
+use crate::core::rules::preparation;
 use crate::core::seen::Sql;
-use crate::dcs::FailoverRecord;
+use crate::dcs::{FailoverRecord, PlannedChange};
 use std::time::Duration;
 
+/// A query that times out under the load of our own checkpoints does not count.
 fn lets_nobody_in(cx: &Context) -> bool {
-    cx.alive() && cx.seen.postgres.sql == Sql::Silent
+    cx.alive()
+        && cx.seen.postgres.sql == Sql::Silent
+        && !cx.memory.prepares(PlannedChange::Switchover)
 }
 
 /// Whether the request requires a clean shutdown. Otherwise it is a failover, which works even if PostgreSQL hangs.
@@ -59,7 +63,11 @@ pub fn admissible(cx: &mut Context, record: &FailoverRecord) -> Admit {
                 .into(),
         );
     }
-    if let Some(trouble) = cx.memory.trouble.filter(|t| t.hangs() && planned) {
+    if let Some(trouble) = cx
+        .memory
+        .trouble
+        .filter(|t| t.hangs() && planned && !preparation::is_working(cx, PlannedChange::Switchover))
+    {
         return Admit::Clear(format!(
             "{trouble}, so the primary cannot shut down cleanly: use failover"
         ));

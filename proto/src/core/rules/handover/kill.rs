@@ -10,7 +10,6 @@ use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
 use crate::core::rules::steps::{peers, release, successor};
 use crate::core::seen::{Process, SteppingDown, Task};
-use crate::ids::MemberName;
 use std::time::Duration;
 
 /// The interval at which the kill request is repeated until the guardian confirms it.
@@ -23,21 +22,21 @@ pub fn is_ordered(cx: &Context) -> bool {
         .is_some_and(|handover| handover.killed)
 }
 
-/// Kills a stopping primary that does not finish its shutdown checkpoint. In a failover, a healthy server gets `ttl`,
-/// because it would need a rewind after a kill. In a switchover, only a hanging server is killed, after
-/// `primary_stall_timeout`.
+/// Kills a stopping primary that does not finish its shutdown checkpoint. In a switchover, only a hanging
+/// server is killed, after `primary_stall_timeout`.
 pub fn during_stop(cx: &mut Context) -> Option<Reason> {
     cx.tenure()?;
     let (handover, config) = (cx.memory.handover.as_ref()?, &cx.settings.cluster);
     let ordered = handover.stop_ordered.filter(|_| !handover.given_up)?;
     let trouble = health::trouble(&cx.seen.health, config, cx.seen.now);
+
     let due = match (
         handover.switchover,
         trouble.filter(|(trouble, _)| trouble.hangs()),
     ) {
         _ if handover.killed => ordered,
         (false, Some(_)) => ordered,
-        (false, None) => ordered + config.timing.ttl(),
+        (false, None) => successor::kill_at(cx, ordered),
         (true, trouble) => health::takeover_at(trouble?, config)?,
     };
     if cx.seen.now < due {
@@ -80,10 +79,11 @@ pub fn begin(cx: &mut Context) -> Reason {
     // a candidate that may lack commits. If no member is known to have every commit, fall back to
     // an election, which waits for such a member.
     let lacking = cx.request().filter(|request| {
-        !(request.candidate.as_ref()).is_some_and(|name| has_everything(cx, name, &round))
+        !(request.candidate.as_ref())
+            .is_some_and(|name| successor::has_everything(cx, name, &round))
     });
     if let Some(request) = lacking {
-        let best = best.filter(|name| has_everything(cx, name, &round));
+        let best = best.filter(|name| successor::has_everything(cx, name, &round));
         if let Some(best) = best {
             if cx.write(Task::Failover, transactions::name_candidate(request, &best)) {
                 log_instead(cx, &format!("{best} takes over"));
@@ -107,27 +107,4 @@ pub fn begin(cx: &mut Context) -> Reason {
 fn log_instead(cx: &mut Context, instead: &str) {
     let text = format!("the candidate may lack the last commits, so {instead}");
     cx.log(LogLevel::Warning, text);
-}
-
-/// Whether the candidate has as much WAL as every synchronous standby had after the primary had stopped.
-fn has_everything(cx: &Context, candidate: &MemberName, round: &peers::Round) -> bool {
-    let status = |name: &str| {
-        let mut answers = round.answers().iter();
-        let (_, answer) = answers.find(|(peer, _)| peer.same_standby(name))?;
-        let status = answer.status.as_ref()?;
-        (!status.agent_only && !status.lower_bound).then_some(status)
-    };
-    let Some(sync) = cx.view().map(|view| &view.sync) else {
-        return false;
-    };
-    // With `quorum` 0 in `/sync`, every commit has waited for every listed standby.
-    if sync.quorum == 0 && sync.lists(candidate) {
-        return true;
-    }
-    sync.standbys.iter().all(|name| {
-        let both = status(candidate.as_str()).zip(status(name));
-        both.is_some_and(|(its, other)| {
-            its.timeline == other.timeline && its.position >= other.position
-        })
-    })
 }

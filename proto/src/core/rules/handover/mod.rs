@@ -1,7 +1,7 @@
 //! The leader hands over: a planned switchover, or a failover asked for by hand.
 //!
 //! ```text
-//! request ─▶ ask peers ─▶ choose, name the candidate in /failover ─▶ CHECKPOINT, stop fast
+//! request ─▶ ask peers ─▶ choose, name the candidate in /failover ─▶ prepare, stop fast
 //!         ─▶ candidate has the end of WAL? ─yes─▶ release ─▶ rejoin
 //!                                          └─no, in time─▶ start again in place, clear the request
 //! ```
@@ -11,15 +11,20 @@
 //! unexpectedly later.
 
 mod admission;
+mod catch_up;
+mod choice;
 mod kill;
 
+pub use catch_up::is_awaited as awaits_catch_up;
 pub use kill::{after_kill, is_ordered as kills};
 
 use self::admission::{Admit, admissible, is_planned};
 use super::context::Context;
-use super::hold::{self, Gate};
+use super::hold::Gate;
+use super::preparation::{self, PlannedStop};
 use super::steps::{peers, release, successor};
 use crate::core::decision::{Action, LogLevel};
+use crate::core::judge::election;
 use crate::core::judge::tenure::Lock;
 use crate::core::judge::transactions;
 use crate::core::reason::{Reason, Trigger};
@@ -46,9 +51,6 @@ const SILENT_STOP_LIMIT: Duration = Duration::from_secs(60);
 /// How long a handover waits for crash recovery, after which no commit is lost. A longer recovery is abandoned.
 const RECOVERY_GRACE: Duration = Duration::from_secs(3);
 
-/// How long a standby has to receive the WAL written before the request. After that it counts as lagging.
-const CATCH_UP_LIMIT: Duration = Duration::from_millis(1500);
-
 /// A request that cannot be started within this time is refused, while the REST caller is still waiting.
 const PATIENCE: Duration = Duration::from_secs(10);
 
@@ -63,7 +65,19 @@ const SUCCESSOR_LIMIT: Duration = Duration::from_secs(15);
 /// Processes the request in `/failover`. Returns `None` if there is nothing to do.
 pub fn decide(cx: &mut Context) -> Option<Reason> {
     let Some(record) = cx.view().and_then(|v| v.failover.as_ref()) else {
-        cx.memory.handover = None;
+        if let Some(handover) = cx
+            .memory
+            .handover
+            .take()
+            .filter(|handover| handover.stop_ordered.is_none())
+        {
+            let why = String::from("the request was cancelled");
+            cx.log(LogLevel::Info, format!("not handing over: {why}"));
+            cx.memory.leader_request.refused = Some(Refusal {
+                request: handover.request,
+                why,
+            });
+        }
         return None;
     };
     if !cx.seen.dcs.confirmed || is_refused(cx, record) {
@@ -76,7 +90,7 @@ pub fn decide(cx: &mut Context) -> Option<Reason> {
         return None;
     }
     match admissible(cx, record) {
-        Admit::Now => prepare(cx, record),
+        Admit::Now => choose_and_stop(cx, record),
         Admit::Later => None,
         Admit::Clear(why) => Some(refuse(cx, record, why)),
     }
@@ -127,8 +141,8 @@ pub fn refuse_what_waits(cx: &mut Context) {
         .handover
         .as_ref()
         .is_some_and(|h| h.stop_ordered.is_some());
-    let begun = begun || cx.memory.stepping_down.is_some();
-    let begun = begun || cx.memory.hold.prepares(PlannedChange::Switchover);
+    let begun = begun || cx.memory.stepping_down.is_some() || awaits_catch_up(cx);
+    let begun = begun || cx.memory.prepares(PlannedChange::Switchover);
     if !matches!(cx.lock, Lock::Mine(_)) || !cx.seen.dcs.confirmed || begun {
         return;
     }
@@ -151,9 +165,7 @@ pub fn refuse_what_waits(cx: &mut Context) {
 /// Since when our PostgreSQL has been starting: where its WAL ends is not known before it is up.
 fn recovering_since(cx: &Context) -> Option<MonoTime> {
     match (&cx.seen.job, &cx.seen.postgres.sql) {
-        (Some(running), _) => {
-            matches!(running.job, Job::StartPrimary { .. }).then_some(running.started)
-        }
+        (Some(running), _) => running.job.is_start().then_some(running.started),
         (None, Sql::Rejecting | Sql::Refused) if cx.alive() => {
             Some(cx.memory.server.starting_since().unwrap_or(cx.seen.now))
         }
@@ -173,7 +185,14 @@ fn remember(cx: &mut Context, record: &FailoverRecord) {
             // Writing the candidate to `/failover` changed its revision, but it is still the same request.
             h.candidate.is_some() && h.candidate == record.candidate
         });
-        let since = chosen.map_or(now, |h| h.since);
+        if chosen.is_none() || !record.is_switchover() {
+            cx.memory
+                .preparation
+                .take_if(|begun| begun.change == PlannedChange::Switchover);
+        }
+        let (since, may_choose_again) = chosen.map_or((now, record.candidate.is_none()), |h| {
+            (h.since, h.may_choose_again)
+        });
         cx.memory.handover = Some(Handover {
             request: record.modified,
             switchover: is_planned(cx, record),
@@ -186,14 +205,28 @@ fn remember(cx: &mut Context, record: &FailoverRecord) {
             recovering: false,
             given_up: false,
             killed: false,
+            backlog: None,
+            may_choose_again,
         });
     }
 }
 
-fn prepare(cx: &mut Context, record: &FailoverRecord) -> Option<Reason> {
-    cx.probe(Duration::from_millis(50));
+fn choose_and_stop(cx: &mut Context, record: &FailoverRecord) -> Option<Reason> {
     let now = cx.seen.now;
     remember(cx, record);
+    // Under load a candidate may lag or respond late for a moment, so it is judged again only at the end.
+    if preparation::is_working(cx, PlannedChange::Switchover)
+        && is_planned(cx, record)
+        && cx.seen.job.is_none()
+        && let Some(candidate) = &record.candidate
+    {
+        choice::note_position(cx);
+        return Some(prepare_and_stop(cx, record, candidate));
+    }
+    if let Some(reason) = choice::again(cx, record) {
+        return Some(reason);
+    }
+    cx.probe(Duration::from_millis(50));
     let since = cx.memory.handover.as_ref().map_or(now, |h| h.since);
     let others = peers::present(cx);
     if others.is_empty() {
@@ -210,9 +243,14 @@ fn prepare(cx: &mut Context, record: &FailoverRecord) -> Option<Reason> {
         candidate: record.candidate.clone(),
         written: cx.memory.handover.as_ref().map_or(Lsn::NONE, |h| h.written),
     };
-    let candidate = match successor::for_request(cx, &round, &request) {
+    let chosen = successor::for_request(cx, &round, &request);
+    let catches_up = catch_up::waits(
+        cx,
+        chosen.as_ref().err().and_then(|nobody| nobody.least_lag()),
+    );
+    let candidate = match chosen {
         Ok(candidate) => candidate,
-        Err(nobody) if nobody.may_catch_up() && now.since(since) < CATCH_UP_LIMIT => {
+        Err(_) if catches_up => {
             peers::poll(cx, &others, peers::FIRST_RESULTS);
             cx.wake_in(Duration::from_millis(50));
             return Some(Reason::HandoverPreparing {
@@ -222,42 +260,55 @@ fn prepare(cx: &mut Context, record: &FailoverRecord) -> Option<Reason> {
         Err(_) if !round.is_complete() => return Some(asking()),
         Err(nobody) => return Some(refuse(cx, record, nobody.refusal())),
     };
+    let lacking = cx
+        .view()
+        .filter(|_| record.is_switchover())
+        .and_then(|view| election::lacks_voters(view, &cx.settings.cluster, round.answers()));
+    match lacking {
+        Some(_) if !round.is_complete() => Some(asking()),
+        Some(why) => Some(refuse(cx, record, why)),
+        None => Some(announce_and_stop(cx, record, &candidate)),
+    }
+}
+
+/// Names the candidate in `/failover`, and stops the primary when the candidate is ready.
+fn announce_and_stop(cx: &mut Context, record: &FailoverRecord, candidate: &MemberName) -> Reason {
     // The schedule is dropped, so that the request is due for every member, whatever its clock shows.
-    if record.candidate.as_ref() != Some(&candidate) || record.scheduled_at.is_some() {
+    if record.candidate.as_ref() != Some(candidate) || record.scheduled_at.is_some() {
         if let Some(handover) = &mut cx.memory.handover {
             handover.candidate = Some(candidate.clone());
         }
         cx.write(
             Task::Failover,
-            transactions::name_candidate(record, &candidate),
+            transactions::name_candidate(record, candidate),
         );
-        return Some(Reason::HandoverPreparing {
+        return Reason::HandoverPreparing {
             what: format!("writing {candidate} to /failover as the candidate"),
-        });
+        };
     }
-    Some(hold_and_stop(cx, record, &candidate))
+    prepare_and_stop(cx, record, candidate)
 }
 
-/// Stops the primary. For a switchover, but not a failover, the poolers are paused first.
-fn hold_and_stop(cx: &mut Context, record: &FailoverRecord, candidate: &MemberName) -> Reason {
+/// Stops the primary. A switchover is prepared first, but not a failover.
+fn prepare_and_stop(cx: &mut Context, record: &FailoverRecord, candidate: &MemberName) -> Reason {
     if !is_planned(cx, record) || cx.seen.job.is_some() {
-        return stop(cx, record, candidate, false);
+        return stop(cx, record, candidate);
     }
-    match hold::before(cx, PlannedChange::Switchover, record.now) {
-        Gate::Open { checkpointed } => stop(cx, record, candidate, checkpointed),
-        Gate::Wait(what) => Reason::HandoverPreparing { what: what.into() },
+    let planned = PlannedStop {
+        change: PlannedChange::Switchover,
+        successors: std::slice::from_ref(candidate),
+        now: record.now,
+    };
+    match preparation::before(cx, &planned) {
+        Gate::Open => stop(cx, record, candidate),
+        Gate::Wait(what) => Reason::HandoverPreparing { what },
         Gate::Refused(why) => refuse(cx, record, why),
     }
 }
 
-fn stop(
-    cx: &mut Context,
-    record: &FailoverRecord,
-    candidate: &MemberName,
-    checkpointed: bool,
-) -> Reason {
+fn stop(cx: &mut Context, record: &FailoverRecord, candidate: &MemberName) -> Reason {
     if let Some(running) = &cx.seen.job {
-        // The only possible job here is the start of a primary in crash recovery. Stop waiting for it.
+        // A start or a restart may never end, so stop waiting for it.
         if !running.cancelled {
             cx.push(Action::Cancel(running.id));
         }
@@ -265,7 +316,10 @@ fn stop(
             handover.recovering = true;
         }
         return Reason::HandoverPreparing {
-            what: "its crash recovery takes too long and is aborted".into(),
+            what: match running.job.is_start() {
+                true => "its crash recovery takes too long and is aborted".into(),
+                false => format!("{} is interrupted", running.job.label()),
+            },
         };
     }
     // A server in crash recovery may be too busy to report that it is starting up.
@@ -296,7 +350,9 @@ fn stop(
             true => StopMode::Immediate,
             false => StopMode::Fast,
         },
-        checkpoint_first: answers && why == StopReason::Switchover && !checkpointed,
+        // A standby leader has no preparation.
+        checkpoint_first: why == StopReason::Switchover
+            && cx.sample().is_some_and(|sample| sample.in_recovery),
         timeout: limit.or((!answers).then_some(SILENT_STOP_LIMIT)),
         why,
     });
@@ -311,6 +367,12 @@ fn stop(
 
 /// Continues a handover while the stop job runs. After the shutdown checkpoint, PostgreSQL only archives and sends WAL.
 pub fn during_stop(cx: &mut Context, running: &RunningJob) -> Option<Reason> {
+    if cx.request().is_some_and(|request| !request.is_switchover())
+        && let Some(handover) = &mut cx.memory.handover
+    {
+        // An operator has given up waiting for the stop of the switchover.
+        handover.switchover = false;
+    }
     let Some(end) = running.ended.filter(|_| !kill::is_ordered(cx)) else {
         return kill::during_stop(cx);
     };
@@ -409,7 +471,8 @@ fn after_stop(cx: &mut Context) -> Reason {
             false => kill::begin(cx),
         };
     };
-    if handover.given_up {
+    let cancelled = handover.switchover && cx.view().is_some_and(|view| view.failover.is_none());
+    if handover.given_up || cancelled {
         return back(cx, &candidate);
     }
     if peers::received_from(cx, &candidate, ended)

@@ -1,43 +1,37 @@
 //! Pauses the PgBouncers during a planned change of the primary, so that clients wait instead of failing (a *hold*).
 //!
 //! ```text
-//! CHECKPOINT ─▶ survey ─▶ write /hold ─▶ PAUSE ─▶ the change ─▶ RESUME ─▶ write the result to /hold
+//! survey ─▶ write /hold ─▶ PAUSE ─▶ the change ─▶ RESUME ─▶ write the result to /hold
 //! ```
 //!
-//! No guarantee depends on a hold. Only the three planned changes call [`before`], so a failover or
+//! No guarantee depends on a hold. Only the preparation of a planned stop calls [`before`], so a failover or
 //! a demotion never waits for one. [`resume`] always resumes the poolers, even if the member that
 //! paused them has died.
 
 mod resume;
 
-pub use resume::{delays_exit, note_result, watch};
+pub use resume::{LIMIT, delays_exit, note_result, watch};
 
 use super::context::Context;
-use super::steps::peers;
+
 use crate::core::decision::{Action, LogLevel};
 use crate::core::seen::{
-    HoldAttempt, HoldStep, OpenHold, PoolerOrder, PoolerReport, Sql, Task, TaskResult,
+    HoldAttempt, HoldStep, OpenHold, PoolerOrder, PoolerReport, Task, TaskResult,
 };
 use crate::dcs::{Compare, HoldRecord, Key, Op, PlannedChange, Txn};
 use std::time::Duration;
 
-/// After this time the planned change of the primary continues although its checkpoint still runs.
-const CHECKPOINT_LIMIT: Duration = Duration::from_secs(60);
-
-/// The checkpoint limit when the agent shuts down, which is shorter because a service manager is waiting.
-const STOP_CHECKPOINT_LIMIT: Duration = Duration::from_secs(5);
-
-/// The timeout of each step after the checkpoint. It is well below [`resume::LIMIT`], so a `PAUSE` that ends in time is
+/// The timeout of each step. It is well below [`resume::LIMIT`], so a `PAUSE` that ends in time is
 /// still in force.
 const STEP_LIMIT: Duration = Duration::from_secs(5);
 
 /// Whether a planned change may begin.
 pub enum Gate {
-    /// The change may begin. `checkpointed`: a checkpoint has just been run for it.
-    Open { checkpointed: bool },
+    /// The change may begin.
+    Open,
     /// The change must wait; the text says what is being done. The caller must ask again in every decision, or the
     /// attempt ends.
-    Wait(&'static str),
+    Wait(String),
     /// The change is refused, for this reason.
     Refused(String),
 }
@@ -45,20 +39,14 @@ pub enum Gate {
 /// Pauses the poolers before a planned change. With `insist`, a failure to pause is reported but does not refuse the
 /// change.
 pub fn before(cx: &mut Context, change: PlannedChange, insist: bool) -> Gate {
-    if !applies(cx, change) {
-        if cx.memory.hold.prepares(change) {
-            cx.memory.hold.attempt = None;
-            let text = "continuing without pausing PgBouncer: the primary has failed, or garden.poolers was removed";
-            cx.log(LogLevel::Warning, text);
-        }
-        return Gate::Open {
-            checkpointed: false,
-        };
+    if cx.settings.cluster.poolers.is_empty() {
+        abandon(cx, change);
+        return Gate::Open;
     }
     let begun = cx.memory.hold.attempt.take();
     let mut attempt = begun.filter(|a| a.change == change).unwrap_or(HoldAttempt {
         change,
-        step: HoldStep::Checkpoint,
+        step: HoldStep::Survey,
         since: cx.seen.now,
         ordered: false,
         wanted: true,
@@ -67,39 +55,27 @@ pub fn before(cx: &mut Context, change: PlannedChange, insist: bool) -> Gate {
         Ok(Some(what)) => {
             attempt.wanted = true;
             cx.memory.hold.attempt = Some(attempt);
-            Gate::Wait(what)
+            Gate::Wait(what.into())
         }
-        Ok(None) => Gate::Open { checkpointed: true },
+        Ok(None) => Gate::Open,
         Err(why) if insist => {
             cx.log(
                 LogLevel::Warning,
                 format!("continuing without pausing PgBouncer: {why}"),
             );
-            Gate::Open {
-                checkpointed: false,
-            }
+            Gate::Open
         }
         Err(why) => Gate::Refused(format!("clients cannot be held: {why}; --now goes ahead")),
     }
 }
 
-/// Whether a switchover waits for its checkpoint in this decision. Clients still work then.
-pub fn switchover_waits_for_checkpoint(cx: &Context) -> bool {
-    cx.memory.hold.attempt.as_ref().is_some_and(|attempt| {
-        attempt.wanted
-            && attempt.change == PlannedChange::Switchover
-            && attempt.step == HoldStep::Checkpoint
-    })
-}
-
-/// Whether to pause the poolers for this change. That helps only the clients of a working primary.
-fn applies(cx: &Context, change: PlannedChange) -> bool {
-    // The load of the checkpoint can make a monitoring query time out.
-    let slow = cx.memory.hold.prepares(change) && cx.alive() && cx.seen.postgres.sql == Sql::Silent;
-    !cx.settings.cluster.poolers.is_empty()
-        && cx.tenure().is_some()
-        && (cx.is_primary() || slow)
-        && !cx.memory.trouble.is_some_and(|trouble| trouble.hangs())
+/// Ends an attempt to pause the poolers, because the change begins without it.
+pub fn abandon(cx: &mut Context, change: PlannedChange) {
+    if cx.memory.hold.prepares(change) {
+        cx.memory.hold.attempt = None;
+        let text = "continuing without pausing PgBouncer: the primary has failed, or garden.poolers was removed";
+        cx.log(LogLevel::Warning, text);
+    }
 }
 
 /// Takes the next step of pausing the poolers. Returns what it waits for, or `None` once they are paused.
@@ -108,12 +84,6 @@ fn advance(
     attempt: &mut HoldAttempt,
     insist: bool,
 ) -> Result<Option<&'static str>, String> {
-    if attempt.step == HoldStep::Checkpoint {
-        if !checkpoint(cx, attempt) {
-            return Ok(Some("running a checkpoint"));
-        }
-        next(cx, attempt, HoldStep::Survey);
-    }
     if cx.seen.now.since(attempt.since) >= STEP_LIMIT {
         return Err(match attempt.step {
             HoldStep::Announce { .. } => {
@@ -123,10 +93,6 @@ fn advance(
         });
     }
     if attempt.step == HoldStep::Survey {
-        if !attempt.ordered && !knows_candidate(cx, attempt) {
-            cx.wake_in(Duration::from_millis(50));
-            return Ok(Some("checking which members can take over"));
-        }
         survey(cx, attempt, insist)?;
     }
     announce(cx, attempt);
@@ -139,35 +105,6 @@ fn advance(
 
 fn next(cx: &Context, attempt: &mut HoldAttempt, step: HoldStep) {
     (attempt.step, attempt.since, attempt.ordered) = (step, cx.seen.now, false);
-}
-
-/// Whether the checkpoint is over, with any result, or has taken too long.
-fn checkpoint(cx: &mut Context, attempt: &mut HoldAttempt) -> bool {
-    let until = attempt.since
-        + match attempt.change {
-            PlannedChange::Stop => STOP_CHECKPOINT_LIMIT,
-            PlannedChange::Switchover | PlannedChange::Restart => CHECKPOINT_LIMIT,
-        };
-    let ended = attempt.ordered && !cx.seen.in_flight.contains(&Task::Checkpoint);
-    if ended || cx.seen.now >= until {
-        return true;
-    }
-    if !attempt.ordered && cx.may(Task::Checkpoint) {
-        attempt.ordered = true;
-        cx.push(Action::Checkpoint);
-    }
-    cx.wake(until);
-    false
-}
-
-/// Whether the switchover candidate was checked again after the checkpoint, during which it may have failed or left
-/// `/sync`.
-fn knows_candidate(cx: &mut Context, attempt: &HoldAttempt) -> bool {
-    if attempt.change != PlannedChange::Switchover {
-        return true;
-    }
-    let candidate = cx.memory.candidate().into_iter().cloned().collect();
-    peers::refresh(cx, &candidate, attempt.since) && !cx.seen.in_flight.contains(&Task::Sync)
 }
 
 fn survey(cx: &mut Context, attempt: &mut HoldAttempt, insist: bool) -> Result<(), String> {

@@ -7,6 +7,8 @@ mod member_key;
 mod own_slots;
 
 use super::context::Context;
+use super::steps::outdated;
+use super::steps::remember;
 use super::steps::{claim, epochs, fence, withdraw};
 use crate::core::decision::{Action, LogLevel};
 use crate::core::judge::tenure::Lock;
@@ -33,11 +35,39 @@ pub fn housekeeping(cx: &mut Context) {
     {
         cx.memory.housekeeping.failsafe_members = Arc::new(failsafe.members.clone());
     }
-    if matches!(cx.lock, Lock::Mine(_)) && cx.keep_leading && !cx.seen.wishes.shutdown {
+    let leaves = cx.seen.wishes.shutdown && cx.memory.preparation.is_none();
+    if matches!(cx.lock, Lock::Mine(_)) && cx.keep_leading && !leaves {
         leader_keys(cx);
     }
+    remove_abandoned_leader_key(cx);
     own_slots::look_after(cx);
     member_key::own_member_key(cx);
+}
+
+/// Beside `/record`, `/leader` may have no etcd lease. If `/record` is deleted and the leader is gone, it would stay
+/// for ever.
+fn remove_abandoned_leader_key(cx: &mut Context) {
+    let Some(view) = cx
+        .view()
+        .filter(|view| view.record.is_none() && !view.record_garbled)
+    else {
+        return;
+    };
+    if let Some(leader) = &view.leader
+        && leader.lease.0 == 0
+        && view.member(&leader.name).is_none()
+        && !cx.paused()
+        && outdated::lost_lease_ends(cx).is_some_and(|end| cx.seen.now >= end)
+    {
+        let when = vec![
+            Compare::Unchanged(Key::Leader, leader.modified),
+            Compare::Absent(Key::Record),
+        ];
+        cx.write(
+            Task::Challenge,
+            Txn::when(when, vec![Op::Delete(Key::Leader)]),
+        );
+    }
 }
 
 fn log_garbled(cx: &mut Context) {
@@ -238,6 +268,7 @@ fn status(cx: &mut Context, sample: &SqlSample) {
     let wanted = StatusRecord {
         present: true,
         optime: Some(optime),
+        replicated: lag::replicated(view, &cx.settings.cluster, sample),
         slots: slots::status_slots(&cx.slot_input(view, sample)),
         retain_slots,
     };
@@ -266,7 +297,9 @@ fn still_leader(cx: &Context) -> Vec<Compare> {
 fn list_members(cx: &mut Context) {
     let Some(view) = cx.view() else { return };
     let last_read = &cx.memory.housekeeping.failsafe_members;
-    if let Some(txn) = failsafe::update_list(view, cx.settings, last_read) {
+    if let Some(txn) = failsafe::update_list(view, cx.settings, last_read)
+        && remember::has_all_members(cx, view)
+    {
         cx.write(Task::Failsafe, txn);
     }
 }

@@ -7,10 +7,10 @@ mod synchronous;
 
 use super::context::Context;
 use super::steps::{fence, release};
-use super::{handover, hold, requests};
+use super::{handover, preparation, requests};
 use crate::core::judge::tenure::Tenure;
 use crate::core::reason::Reason;
-use crate::dcs::PgRole;
+use crate::dcs::{PgRole, PlannedChange};
 
 pub fn decide(cx: &mut Context, tenure: Tenure) -> Reason {
     if let Some(view) = cx.view() {
@@ -39,26 +39,28 @@ pub fn decide(cx: &mut Context, tenure: Tenure) -> Reason {
     if let Some(reason) = requests::restart_wish(cx) {
         return reason;
     }
-    if recovered::hold_back_after_crash(cx, sample) {
-        // The standbys are reconnecting. Removing them now would acknowledge commits without replication.
-        return leading(cx, tenure);
-    }
-    synchronous::replicate_synchronously(cx, sample);
+    manage_standbys(cx);
     leading(cx, tenure)
 }
 
-/// Continues a handover, and keeps managing the synchronous standbys during its checkpoint: that can take a minute, and
-/// commits must not wait so long for a failed standby. The candidate is checked against `/sync` in every decision, also
-/// in the one that orders the stop.
+/// Continues a handover. Its candidate is checked against `/sync` in the decision that orders the stop.
 fn hand_over(cx: &mut Context) -> Option<Reason> {
     let reason = handover::decide(cx)?;
-    if hold::switchover_waits_for_checkpoint(cx)
-        && let Some(sample) = cx.sample()
+    if preparation::is_working(cx, PlannedChange::Switchover) || handover::awaits_catch_up(cx) {
+        manage_standbys(cx);
+    }
+    Some(reason)
+}
+
+/// Manages the synchronous standbys of our primary. A planned stop can take minutes to prepare, and commits must not
+/// wait so long for a failed standby.
+pub fn manage_standbys(cx: &mut Context) {
+    // After a crash the standbys are reconnecting. Removing them now would acknowledge commits without replication.
+    if let Some(sample) = cx.sample().filter(|sample| !sample.in_recovery)
         && !recovered::hold_back_after_crash(cx, sample)
     {
         synchronous::replicate_synchronously(cx, sample);
     }
-    Some(reason)
 }
 
 fn leading(cx: &mut Context, tenure: Tenure) -> Reason {
@@ -99,11 +101,7 @@ fn paused(cx: &mut Context) -> Reason {
         if let Some(reason) = requests::restart_wish(cx) {
             return reason;
         }
-        if let Some(sample) = cx.sample()
-            && !recovered::hold_back_after_crash(cx, sample)
-        {
-            synchronous::replicate_synchronously(cx, sample);
-        }
+        manage_standbys(cx);
     } else if cx.may_write()
         && let Some(reason) = handover::decide(cx)
     {

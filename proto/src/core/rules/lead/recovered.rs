@@ -3,7 +3,7 @@
 
 use crate::core::judge::standby_names::parse_names;
 use crate::core::rules::context::Context;
-use crate::core::seen::{Job, Recovered, Sql, SqlSample};
+use crate::core::seen::{Job, Phase, Recovered, Sql, SqlSample};
 use crate::dcs::PgRole;
 use std::time::Duration;
 
@@ -29,7 +29,10 @@ pub fn hold_back_while_recovering(cx: &mut Context) {
     let recovers = match &cx.seen.job {
         Some(running) => match running.job {
             Job::StartPrimary { .. } => true,
-            Job::Restart { .. } => primary,
+            // Clients are served during the checkpoint and the operator's script.
+            Job::Restart { .. } => {
+                primary && !(matches!(running.phase, Phase::Step(_)) && cx.alive())
+            }
             _ => false,
         },
         None => {

@@ -397,7 +397,7 @@ fn a_restart_keeps_the_standbys_of_a_sync_key_that_is_not_deleted_yet() {
             .0
             .actions
             .iter()
-            .any(|action| matches!(action, Action::Start(_)))
+            .any(|action| matches!(action, Action::Start(_) | Action::CheckpointBeforeStop))
     };
     assert!(restarts(&scene));
     scene.seen.postgres.conf = None;

@@ -15,7 +15,7 @@ use crate::core::judge::election::{Elected, Proof, Race, Verdict};
 use crate::core::judge::{election, failsafe, lag, transactions};
 use crate::core::reason::Reason;
 use crate::core::seen::{Leading, PeerAnswer, SqlSample, Task};
-use crate::dcs::{ClusterView, FailoverRecord, RecordState, SyncRecord};
+use crate::dcs::{ClusterView, RecordState, SyncRecord};
 use crate::ids::MemberName;
 use crate::time::MonoTime;
 use std::borrow::Cow;
@@ -144,23 +144,14 @@ fn contest(cx: &mut Context, sample: &SqlSample, since: MonoTime, admitted: Admi
         me: &cx.settings.me,
         tags: &cx.settings.tags,
         position: lag::position(sample),
+        backlog: lag::backlog(sample),
         timeline: sample.timeline,
         view: &view,
         last: &last,
         answers: &none,
         config: &cx.settings.cluster,
     };
-    // The requested candidate need not compare its WAL position with the others.
-    let request = view.failover.as_ref();
-    // Guarantee S24: if the candidate still streams from the last leader, it first checks whether
-    // that primary runs without an agent.
-    let held = (view.record.as_ref()).is_some_and(|entry| entry.record.state == RecordState::Held);
-    let may_run = held && streams_from_last_leader(cx, sample).is_some();
-    let is_free = |r: &FailoverRecord| r.old_primary_is_down || !may_run;
-    if request.is_some_and(|r| r.candidate.as_ref() == Some(&cx.settings.me) && is_free(r))
-        && let Ok(elected) = election::elect(&race)
-        && *elected.verdict() == Verdict::Requested
-    {
+    if let Some(elected) = without_asking(cx, &race, sample) {
         admitted.claim(cx, &Complete::elected(&elected));
         return Reason::ClaimAsCandidate;
     }
@@ -169,6 +160,7 @@ fn contest(cx: &mut Context, sample: &SqlSample, since: MonoTime, admitted: Admi
         return Reason::AskPeers;
     };
     if !outdated::knows_cluster(cx)
+        && !outdated::is_named(cx)
         && let Some((_, epoch)) = unknown_etcd::later_epoch(cx, since)
     {
         outdated::remember(cx, epoch);
@@ -200,10 +192,31 @@ fn contest(cx: &mut Context, sample: &SqlSample, since: MonoTime, admitted: Admi
     }
 }
 
+/// The election of a requested candidate that need not compare its WAL position with the others.
+fn without_asking(cx: &Context, race: &Race<'_>, sample: &SqlSample) -> Option<Elected> {
+    let request = race.view.failover.as_ref()?;
+    // Guarantee S24: if the candidate still streams from the last leader, it first checks whether
+    // that primary runs without an agent.
+    let held =
+        (race.view.record.as_ref()).is_some_and(|entry| entry.record.state == RecordState::Held);
+    let may_run =
+        held && !request.old_primary_is_down && streams_from_last_leader(cx, sample).is_some();
+    if may_run || election::weighs_failover(race.view, race.config, race.me) {
+        return None;
+    }
+    election::elect(race)
+        .ok()
+        .filter(|elected| *elected.verdict() == Verdict::Requested)
+}
+
 /// Whether to wait for the outstanding response of this member, although the others have elected us.
 fn matters(cx: &Context, race: &Race<'_>, elected: &Elected, name: &MemberName) -> bool {
     let owner = race.view.record.as_ref().map(|entry| &entry.record.owner);
     let is_lost_leader = race.last.leader.as_ref().or(owner) == Some(name);
+    if !outdated::knows_cluster(cx) || cx.memory.etcd.unproved {
+        // Guarantee S23: any member may know a later state than etcd.
+        return true;
+    }
     let Some(member) = cx.member(name).filter(|_| !is_lost_leader) else {
         return false;
     };
@@ -216,13 +229,14 @@ fn matters(cx: &Context, race: &Race<'_>, elected: &Elected, name: &MemberName) 
         Some(candidate) => candidate == name,
         None => Tags(member.tags.clone()).failover_priority() > race.tags.failover_priority(),
     };
-    preferred || elected.proof() == Proof::Asynchronous
+    preferred || matches!(elected.proof(), Proof::Asynchronous | Proof::Operator)
 }
 
 fn peers_to_ask(cx: &Context, race: &Race<'_>, sample: &SqlSample) -> peers::Whom {
     let mut whom = election::peers_to_ask(race);
     let owner = race.view.record.as_ref().map(|entry| &entry.record.owner);
-    if owner == Some(&cx.settings.me) && cx.is_native() {
+    let unsure = cx.memory.etcd.unproved || !outdated::knows_cluster(cx);
+    if unsure || (owner == Some(&cx.settings.me) && cx.is_native()) {
         // Guarantee S23: if etcd was restored, its `/sync` does not name the members that know of a
         // later leader.
         whom.extend(peers::known(cx));
@@ -236,7 +250,7 @@ fn peers_to_ask(cx: &Context, race: &Race<'_>, sample: &SqlSample) -> peers::Who
 /// restored etcd.
 fn what_counts<'a>(cx: &Context, view: &'a ClusterView) -> Cow<'a, ClusterView> {
     let mut view = Cow::Borrowed(view);
-    if view.failover.is_some() && outdated::request(cx).is_none() {
+    if view.failover.is_some() && (outdated::request(cx).is_none() || is_interrupted(cx, &view)) {
         view.to_mut().failover = None;
     }
     if outdated::is_outdated(cx) {
@@ -246,11 +260,26 @@ fn what_counts<'a>(cx: &Context, view: &'a ClusterView) -> Cow<'a, ClusterView> 
     view
 }
 
+/// Whether the leader has lost the lock in the middle of a switchover. Nothing shows that the candidate has the last
+/// commits, so there is an ordinary election.
+fn is_interrupted(cx: &Context, view: &ClusterView) -> bool {
+    let (Some(entry), Some(request)) = (&view.record, &view.failover) else {
+        return false;
+    };
+    entry.record.state == RecordState::Held
+        && request.leader.as_ref() == Some(&entry.record.owner)
+        && !cx.paused()
+}
+
 fn won(cx: &mut Context, since: MonoTime, admitted: Admitted, elected: &Elected) -> Reason {
     let (delay, verdict) = (
         elected.delay(&cx.settings.cluster),
         elected.verdict().clone(),
     );
+    let since = match elected.proof() {
+        Proof::Operator => requested_at(cx).max(since),
+        _ => since,
+    };
     if cx.seen.now < since + delay {
         return Reason::NotBest { verdict };
     }
@@ -278,7 +307,19 @@ fn lost(cx: &mut Context, since: MonoTime, verdict: Verdict) -> Reason {
                 .member(&candidate)
                 .is_some_and(|m| m.capabilities.is_some());
             let cycle = cx.settings.cluster.timing.loop_wait();
-            let grace = CANDIDATE_GRACE + if ours { Duration::ZERO } else { cycle };
+            // A voter that still replays keeps the candidate of a failover waiting.
+            let round = peers::received(cx, since);
+            let replays = cx.sample().is_some_and(|sample| sample.lower_bound)
+                || round
+                    .answers()
+                    .keys()
+                    .any(|name| round.status(name).is_some_and(|status| status.lower_bound));
+            let grace = CANDIDATE_GRACE
+                + match (ours, replays) {
+                    (false, _) => cycle,
+                    (true, true) => election::REPLAY_GRACE,
+                    (true, false) => Duration::ZERO,
+                };
             if waited >= grace {
                 let why =
                     format!("{candidate} has not taken the leader lock that was released for it");
@@ -286,9 +327,26 @@ fn lost(cx: &mut Context, since: MonoTime, verdict: Verdict) -> Reason {
             }
             return Reason::LeaveToCandidate { candidate };
         }
+        Verdict::PeerAhead { ref peer, .. }
+        | Verdict::PeerOnNewerTimeline { ref peer, .. }
+        | Verdict::PeerOnClaimedTimeline { ref peer, .. } => pass_on(cx, peer),
         _ => {}
     }
     Reason::NotBest { verdict }
+}
+
+/// Guarantee S3: passes a manual failover that names us on to a voter with more WAL.
+fn pass_on(cx: &mut Context, peer: &MemberName) {
+    if let Some(request) = cx
+        .request()
+        .filter(|request| cx.is_named() && !request.is_switchover())
+        && cx.write(Task::Failover, transactions::name_candidate(request, peer))
+    {
+        cx.log(
+            LogLevel::Warning,
+            format!("the candidate may lack the last commits, so {peer} takes over"),
+        );
+    }
 }
 
 /// When we first saw the current request. It may arrive long after the lock became free.

@@ -40,7 +40,20 @@ pub fn unattended_primary(
     // The last leader may have been restarted as a standby, which sends WAL as well.
     let lineage = cx.seen.lineage.as_ref();
     let is_standby = lineage.is_some_and(|l| l.leader == leader && l.at >= since && !l.is_primary);
-    ((in_pause || responds) && !is_standby).then_some(leader)
+    let runs = responds || cx.paused() || (in_pause && !has_vanished(cx, &leader, since));
+    (runs && !is_standby).then_some(leader)
+}
+
+/// Whether the leader's machine neither sends WAL nor reacts to a connection. Our WAL receiver notices that only after
+/// `wal_receiver_timeout`.
+fn has_vanished(cx: &mut Context, leader: &MemberName, since: MonoTime) -> bool {
+    peers::poll(cx, &peers::only(leader), ASK_SERVER_EVERY);
+    let is_silent = |answer: &PeerAnswer| {
+        answer.status.is_none() && answer.host == Host::Silent && (answer.retry || !answer.open)
+    };
+    let patience = cx.settings.cluster.native.patience.duration();
+    peers::received_from(cx, leader, since).is_some_and(is_silent)
+        && cx.memory.stream.idle_for(cx.seen.now) >= patience
 }
 
 /// Whether the leader's machine is up but refuses connections to its agent. This covers a standby that no longer

@@ -15,6 +15,7 @@ pub fn as_role(cx: &mut Context, role: Role<'_>) -> bool {
     let lost =
         !wanted.as_primary && wanted.sync_names().is_some() && cx.sample().is_some_and(has_none);
     let in_force = !lost
+        && !super::archive::must_change(cx)
         && cx
             .seen
             .postgres

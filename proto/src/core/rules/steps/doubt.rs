@@ -71,7 +71,10 @@ pub fn watch_leader(cx: &mut Context) {
         due.map_or(until, |due| until.max(due + patience / 3))
     };
     // A leader that has lost etcd is challenged even if it responds, because grants can be refused only for a free lock.
-    if cx.seen.now >= until || signs.failsafe_request > signs.record {
+    // A renewal shows that these keys are not from a backup, if no heartbeat has, or if we remember a later state.
+    let is_overdue = seen.is_some_and(|seen| cx.seen.now.since(seen) >= 4 * patience);
+    let suspect = cx.memory.etcd.outdated.is_some() || (cx.memory.etcd.unproved && is_overdue);
+    if cx.seen.now >= until || signs.failsafe_request > signs.record || suspect {
         if cx.write(Task::Challenge, challenge) {
             cx.memory.doubt.challenged();
         }

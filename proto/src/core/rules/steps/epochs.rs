@@ -25,6 +25,7 @@ pub fn highest_epoch(cx: &Context) -> Epoch {
         cx.seen.dcs.held.map(|held| held.epoch),
         cx.seen.guardian.armed.map(|armed| armed.epoch),
         Some(cx.seen.guardian.epoch),
+        cx.remembered().map(|known| known.epoch),
     ];
     known.into_iter().flatten().max().unwrap_or_default()
 }
@@ -46,7 +47,12 @@ pub fn led_last(cx: &Context) -> bool {
         .or(cx.seen.postgres.led)
         .map(|led| led.epoch);
     let armed = cx.seen.guardian.armed.map(|armed| armed.epoch);
-    led.max(armed).unwrap_or_default() >= cx.seen.postgres.wal_epoch
+    let record = cx.remembered().and_then(|known| known.record.as_ref());
+    let foreign = record
+        .filter(|record| record.owner != cx.settings.me)
+        .map(|record| record.epoch);
+    led.max(armed).unwrap_or_default()
+        >= cx.seen.postgres.wal_epoch.max(foreign.unwrap_or_default())
 }
 
 /// This member, and all others that support `/record` as the leader lock.
@@ -77,6 +83,21 @@ pub fn claimant<'a>(cx: &Context<'a>) -> transactions::Claimant<'a> {
         fencing: cx.fencing_time(),
         // Use the epochs from peers' responses however old they are: epochs only grow, and a
         // response may be the only trace of a deleted `/record`.
-        highest: highest_epoch(cx).max(told_epoch(cx)),
+        highest: highest_epoch(cx)
+            .max(told_epoch(cx))
+            .max(beyond_lost_epochs(cx)),
     }
+}
+
+/// After etcd has lost epochs, only members that are down may know the highest one. So the count continues from the
+/// number of seconds since 1970, which no earlier epoch has reached (guarantee S4).
+fn beyond_lost_epochs(cx: &Context) -> Epoch {
+    let had_epochs = cx.remembered().is_some_and(|known| known.epoch > Epoch(0));
+    let lost = cx.memory.etcd.missing_since.is_some() || super::outdated::is_outdated(cx);
+    Epoch(
+        u64::try_from(cx.seen.wall.0 / 1000)
+            .ok()
+            .filter(|_| had_epochs && lost)
+            .unwrap_or(0),
+    )
 }

@@ -2,13 +2,16 @@
 
 pub mod epochs;
 
+pub mod archive;
 pub mod claim;
 pub mod configure;
 pub mod doubt;
+pub mod expiry;
 pub mod fence;
 pub mod outdated;
 pub mod peers;
 pub mod release;
+pub mod remember;
 pub mod stalls;
 pub mod standing;
 pub mod stop;

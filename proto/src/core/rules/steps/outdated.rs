@@ -4,29 +4,90 @@
 use super::{epochs, peers};
 use crate::core::judge::tenure;
 use crate::core::rules::context::Context;
+use crate::core::seen::{EtcdProgress, HeartbeatSeen, Remembered};
 use crate::dcs::{ClusterView, FailoverRecord, Initialize};
 use crate::ids::Epoch;
+use crate::ids::Revision;
+use crate::time::MonoTime;
 use crate::wal::Timeline;
+use std::time::Duration;
 
 /// Tracks the newest state seen in etcd, and remembers the lease record if etcd falls back to an
 /// older state.
 pub fn take_note(cx: &mut Context) {
-    let Some(view) = cx.view() else { return };
+    let Some(view) = cx
+        .view()
+        .filter(|view| view.revision != Revision::default() || cx.seen.dcs.confirmed)
+    else {
+        (cx.memory.etcd.first, cx.memory.etcd.stored) = (None, None);
+        return;
+    };
+    let (known, leads) = (cx.remembered(), cx.tenure().is_some());
     let progress = &mut cx.memory.etcd;
     let Some(entry) = view.record.as_ref().filter(|_| tenure::is_native(view)) else {
-        *progress = Default::default();
+        *progress = EtcdProgress {
+            missing_since: view
+                .record
+                .is_none()
+                .then(|| progress.missing_since.unwrap_or(cx.seen.now)),
+            stored: progress.stored,
+            ..EtcdProgress::default()
+        };
         return;
     };
     let (epoch, seq) = (entry.record.epoch, entry.record.seq);
+    progress.missing_since = None;
+    progress.unproved |= progress.first.is_none() && known.is_some();
+    // A leader that has not noticed a restore yet still sends heartbeats, so they do not overrule the disk.
+    let is_new = |beat: &HeartbeatSeen| {
+        cx.seen
+            .dcs
+            .watching_since
+            .is_some_and(|since| beat.at > since)
+    };
+    let is_heard = cx
+        .seen
+        .heartbeats
+        .get(&entry.record.owner)
+        .is_some_and(is_new);
+    let on_disk = known.is_some_and(|known| remembers_later(known, view, epoch));
+    if *progress.first.get_or_insert((epoch, seq)) != (epoch, seq)
+        || leads
+        || (is_heard && !on_disk)
+    {
+        progress.unproved = false;
+    }
     // With asynchronous replication `/sync` is absent, which is no sign of a restore.
     let sync = view.sync.modified.unwrap_or(progress.newest.1);
-    let went_back = (epoch, sync) < progress.newest;
+    let went_back = (epoch, sync) < progress.newest || (progress.unproved && on_disk);
     // Any further change of `/record` shows that a running leader is renewing it, so etcd then
     // counts as current again.
     if went_back && *progress.outdated.get_or_insert((epoch, seq)) == (epoch, seq) {
         return;
     }
     (progress.newest, progress.outdated) = ((epoch, sync), None);
+}
+
+/// Whether the disk knows a later leadership or a later `/sync`. Keys that were copied to another etcd have lower
+/// revisions, but the same values.
+fn remembers_later(known: &Remembered, view: &ClusterView, epoch: Epoch) -> bool {
+    let (old, new) = (&known.sync, &view.sync);
+    let differs = new.is_active() && (&old.standbys, old.quorum) != (&new.standbys, new.quorum);
+    known.record.as_ref().is_some_and(|record| {
+        record.epoch > epoch || (record.epoch == epoch && differs && old.modified > new.modified)
+    })
+}
+
+/// When a lease in a `/record` that has disappeared is over for certain (guarantee S2x). It may be a later and longer
+/// one than the disk remembers.
+pub fn lost_lease_ends(cx: &Context) -> Option<MonoTime> {
+    let since = cx.memory.etcd.missing_since?;
+    let record = cx.remembered()?.record.as_ref()?;
+    let wait = Duration::from_millis(record.wait_ms()).max(cx.settings.cluster.timing.ttl());
+    let vouched = record
+        .vouch_ms
+        .filter(|_| !record.members.contains(&cx.settings.me));
+    Some(since + wait + Duration::from_millis(vouched.unwrap_or(0)))
 }
 
 /// After a restore of etcd, remembers the later epoch that a peer has reported, because the peer may not respond again.
@@ -44,8 +105,25 @@ pub fn is_outdated(cx: &Context) -> bool {
     // An unreadable state file may have recorded any epoch.
     let on_disk = cx.seen.postgres.promised.unwrap_or_default();
     cx.memory.etcd.outdated.is_some()
+        || is_reported(cx)
         || is_later(view, epochs::highest_epoch(cx).max(on_disk), own)
         || peers::numbers_in_use(cx).any(|(epoch, timeline)| is_later(view, epoch, timeline))
+}
+
+/// Whether another member has reported a restore that we cannot rule out.
+fn is_reported(cx: &Context) -> bool {
+    let since = cx
+        .seen
+        .dcs
+        .watching_since
+        .filter(|_| cx.memory.etcd.unproved);
+    since.is_some_and(|since| {
+        peers::received(cx, since)
+            .answers()
+            .values()
+            .filter_map(|answer| answer.status.as_ref())
+            .any(|status| status.etcd_outdated)
+    })
 }
 
 /// Whether this epoch and timeline show a leader that etcd does not know. Both must be newer: a

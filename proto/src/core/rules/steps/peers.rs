@@ -65,7 +65,7 @@ pub fn present(cx: &Context) -> Whom {
         .collect()
 }
 
-/// All other members with a known address: from their keys, from `/failsafe`, and from the last leadership.
+/// All other members with a known address: from their keys, from `/failsafe`, from the last leadership, and from our disk.
 pub fn known(cx: &Context) -> Whom {
     let mut names = present(cx);
     names.extend(lists(cx).flat_map(BTreeMap::keys).cloned());
@@ -80,7 +80,15 @@ pub fn only(name: &MemberName) -> Whom {
 fn lists<'c>(cx: &'c Context) -> impl Iterator<Item = &'c BTreeMap<MemberName, String>> {
     let listed = cx.view().and_then(|view| view.failsafe.as_ref());
     let last = cx.memory.last_locked.iter().map(|last| &last.members);
-    listed.map(|list| &list.members).into_iter().chain(last)
+    let on_disk = cx
+        .remembered()
+        .into_iter()
+        .flat_map(|known| [&known.joining, &known.listed]);
+    listed
+        .map(|list| &list.members)
+        .into_iter()
+        .chain(last)
+        .chain(on_disk)
 }
 
 fn address<'c>(cx: &'c Context, name: &MemberName) -> Option<&'c String> {

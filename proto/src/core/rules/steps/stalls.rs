@@ -22,6 +22,9 @@ pub fn take_note(cx: &mut Context) {
     }
     let held = cx.seen.dcs.held.map(|held| (held.epoch, held.sent_at));
     let before = std::mem::replace(&mut cx.memory.stalls.extended, held);
+    if before != held {
+        cx.memory.stalls.lease_wanted = None;
+    }
     if let (Some((was, before)), Some((epoch, at)), Lock::Mine(_)) = (before, held, &cx.lock) {
         let late = at
             .since(before)

@@ -106,7 +106,10 @@ pub fn leader_until(cx: &Context) -> Option<MonoTime> {
         return None;
     }
     match cx.lock {
-        Lock::Mine(tenure) if cx.memory.stepping_down.is_none() => Some(tenure.deadline),
+        Lock::Mine(tenure) if cx.memory.stepping_down.is_none() => Some(
+            cx.unchallenged_until
+                .map_or(tenure.deadline, |until| until.min(tenure.deadline)),
+        ),
         _ => None,
     }
 }

@@ -1,10 +1,11 @@
 //! Determines which member could take over from this leader.
 
 use super::peers::{self, Round};
-use crate::core::judge::election;
+use crate::config::Tags;
+use crate::core::judge::{election, remedy};
 use crate::core::rules::context::Context;
-use crate::core::seen::PeerAnswer;
-use crate::dcs::ClusterView;
+use crate::core::seen::{PeerAnswer, PeerStatus, RunningJob, Sql};
+use crate::dcs::{ClusterView, MemberEntry};
 use crate::ids::MemberName;
 use crate::time::MonoTime;
 use crate::wal::{Lsn, Timeline};
@@ -14,6 +15,9 @@ use std::time::Duration;
 /// How often the candidate is queried during a handover. It samples its position at the same rate
 /// (guarantee L10).
 pub const ASK_EVERY: Duration = Duration::from_millis(20);
+
+/// The longest time for which a planned change waits for a standby that is catching up.
+pub const CATCH_UP_MAX: Duration = Duration::from_secs(600);
 
 /// A switchover or failover request, as the leader evaluates it.
 pub struct Request {
@@ -90,22 +94,128 @@ pub fn for_request(
         return Err(election::Successors::default());
     };
     let mut answers = round.answers().clone();
-    let senders = cx.sample().map(|sample| &sample.wal_senders);
-    for sender in senders.into_iter().flatten() {
-        // For standbys that stream from us, `pg_stat_replication` is more recent than their responses.
-        for (name, answer) in &mut answers {
-            if name.same_standby(&sender.application_name)
-                && let Some(status) = &mut answer.status
-            {
-                status.position = status.position.max(sender.flush_lsn);
-            }
-        }
+    for (name, answer) in &mut answers {
+        answer.status = answer
+            .status
+            .as_ref()
+            .map(|status| updated(cx, name, status));
+    }
+    let mut config = cx.settings.cluster.clone();
+    let serves = (cx.is_primary() || cx.seen.postgres.sql == Sql::Silent)
+        && !cx.memory.trouble.is_some_and(|trouble| trouble.is_outage());
+    if !request.switchover && !serves {
+        // The candidate may never catch up. As without a leader, the operator accepts the loss.
+        config.maximum_lag_on_failover = u64::MAX;
     }
     chosen(&election::Handover {
+        config: &config,
         candidate: request.candidate.as_ref(),
         any_member: !request.switchover,
         written: request.written,
         ..question(cx, view, &answers)
+    })
+}
+
+/// A member's status with the positions of our `pg_stat_replication`, where those are more recent.
+pub fn updated(cx: &Context, name: &MemberName, status: &PeerStatus) -> PeerStatus {
+    let (mut position, mut replayed) = (
+        status.position,
+        Lsn(status.position.0.saturating_sub(status.backlog)),
+    );
+    let senders = cx
+        .sample()
+        .into_iter()
+        .flat_map(|sample| &sample.wal_senders);
+    for sender in senders.filter(|sender| name.same_standby(&sender.application_name)) {
+        position = position.max(sender.flush_lsn);
+        replayed = replayed.max(sender.replay_lsn);
+    }
+    PeerStatus {
+        position,
+        backlog: position.bytes_ahead_of(replayed),
+        ..status.clone()
+    }
+}
+
+/// The running members that an election could choose, according to etcd.
+pub fn eligible<'a>(cx: &Context<'a>) -> impl Iterator<Item = &'a MemberName> + use<'a> {
+    let settings = cx.settings;
+    cx.view().into_iter().flat_map(move |view| {
+        let may_lead = move |(name, member): &(&MemberName, &MemberEntry)| {
+            **name != settings.me
+                && member.record.is_running()
+                && !Tags(member.record.tags.clone()).nofailover()
+                && (view.sync.lists(name) || !election::sync_active(view, &settings.cluster))
+        };
+        view.members.iter().filter(may_lead).map(|(name, _)| name)
+    })
+}
+
+/// Whether abandoning our primary without a shutdown checkpoint costs nothing: no commit is lost, the successor has a
+/// standby at once, and this member can rejoin without an operator.
+pub fn costs_nothing(cx: &Context) -> bool {
+    let is_ready = |(name, member): &(&MemberName, &MemberEntry)| {
+        let tags = Tags(member.record.tags.clone());
+        **name != cx.settings.me && member.record.is_running() && !tags.nosync() && !tags.nostream()
+    };
+    cx.commits_wait()
+        && cx.is_native()
+        && remedy::is_automatic(cx.settings, cx.seen.postgres.control.as_ref())
+        && cx
+            .view()
+            .is_some_and(|view| view.members.iter().filter(is_ready).count() >= 2)
+}
+
+/// When a requested failover stops waiting for the shutdown checkpoint of a healthy primary, which saves a rewind:
+/// `garden.patience` after the stop `began` if the candidate is known to have every commit, and otherwise `ttl`.
+pub fn kill_at(cx: &mut Context, began: MonoTime) -> MonoTime {
+    let config = &cx.settings.cluster;
+    let (patience, latest) = (
+        config.native.patience.duration(),
+        began + config.timing.ttl(),
+    );
+    let signalled = cx.seen.job.as_ref().is_some_and(RunningJob::goes_down) && cx.is_closed();
+    let candidate = cx.request().and_then(|request| request.candidate.as_ref());
+    let Some(candidate) = candidate.filter(|_| signalled && costs_nothing(cx)) else {
+        return latest;
+    };
+    if cx.seen.now < began + patience {
+        return latest.min(began + patience);
+    }
+    peers::poll(cx, &peers::present(cx), peers::FIRST_RESULTS);
+    let closed_at = cx.memory.server.open_at() + patience / 2;
+    let mut round = peers::received(cx, closed_at);
+    round.drop_old_positions();
+    match round.status(candidate).is_some() && has_everything(cx, candidate, &round) {
+        true => cx.seen.now,
+        false => latest,
+    }
+}
+
+/// Whether the candidate has as much WAL as every synchronous standby had after the primary had stopped.
+pub fn has_everything(cx: &Context, candidate: &MemberName, round: &Round) -> bool {
+    let status = |name: &str| {
+        let mut answers = round.answers().iter();
+        let (_, answer) = answers.find(|(peer, _)| peer.same_standby(name))?;
+        let status = answer.status.as_ref()?;
+        (!status.agent_only && !status.lower_bound).then_some(status)
+    };
+    let Some(sync) = cx.view().map(|view| &view.sync) else {
+        return false;
+    };
+    // With `quorum` 0 in `/sync`, every commit has waited for every listed standby.
+    if cx
+        .view()
+        .is_some_and(|view| election::quorum(view, &cx.settings.cluster) == 0)
+        && sync.lists(candidate)
+    {
+        return true;
+    }
+    sync.standbys.iter().all(|name| {
+        let both = status(candidate.as_str()).zip(status(name));
+        both.is_some_and(|(its, other)| {
+            its.timeline == other.timeline && its.position >= other.position
+        })
     })
 }
 

@@ -2,6 +2,7 @@
 
 use super::outdated;
 use crate::core::decision::Action;
+use crate::core::judge::transactions;
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
 use crate::core::seen::{DataDir, Suspicion, Task};
@@ -33,4 +34,20 @@ pub fn withdraw(cx: &mut Context, promised: Epoch, why: String) -> Reason {
         cx.push(Action::Withdraw(promised));
     }
     Reason::Withdraw { why }
+}
+
+/// Withdraws a cut-off that etcd has and our disk lacks, because the member was rebuilt or etcd was restored. Returns a
+/// reason while that key could count, because the member must not stream then (guarantee S19).
+pub fn without_its_disk(cx: &mut Context) -> Option<Reason> {
+    let view = cx.view().filter(|_| cx.seen.dcs.confirmed)?;
+    let epoch = view.fences.get(&cx.settings.me)?.promise.epoch;
+    let postgres = &cx.seen.postgres;
+    if epoch == Epoch(0) || postgres.promised.is_some() || postgres.data_dir == DataDir::Unknown {
+        return None;
+    }
+    cx.write(Task::Promise, transactions::withdraw(view, cx.settings));
+    let counts = view.record.as_ref()?.record.epoch == epoch && view.sync.lists(&cx.settings.me);
+    counts.then(|| Reason::Withdraw {
+        why: "its data directory has no record of the disconnection".into(),
+    })
 }

@@ -20,6 +20,11 @@ pub struct Doubt {
 }
 
 impl Doubt {
+    /// When the leader's agent last confirmed its leadership.
+    pub fn heard(&self) -> Option<MonoTime> {
+        self.heard
+    }
+
     /// The leader's last sign of life of any kind.
     pub fn last_sign(&self) -> Option<MonoTime> {
         self.alive.max(self.heard)

@@ -1,6 +1,7 @@
 //! The newest state seen in etcd.
 
 use crate::ids::{Epoch, Revision};
+use crate::time::MonoTime;
 use serde::{Deserialize, Serialize};
 
 /// What shows that etcd was restored from a backup (guarantee S23).
@@ -11,4 +12,12 @@ pub struct EtcdProgress {
     pub newest: (Epoch, Revision),
     /// The epoch and `seq` in `/record`, while etcd shows an older state than `newest`.
     pub outdated: Option<(Epoch, u64)>,
+    /// The epoch and `seq` in the first `/record` that this agent has read from this etcd.
+    pub first: Option<(Epoch, u64)>,
+    /// No leader has confirmed these keys since, so they may come from a backup.
+    pub unproved: bool,
+    /// Since when `/record` has been missing or unreadable.
+    pub missing_since: Option<MonoTime>,
+    /// The revision of etcd up to which the disk is known to remember the cluster.
+    pub stored: Option<Revision>,
 }

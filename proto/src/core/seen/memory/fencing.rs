@@ -16,9 +16,17 @@ pub struct Fencing {
     arm_ordered: Option<MonoTime>,
     /// Since when the server may have been writable without the leader lock, in pause or not.
     unlocked_since: Option<MonoTime>,
+    /// When this leader last reached etcd, or enough standbys to rule out a quorum failover.
+    contact_at: MonoTime,
 }
 
 impl Fencing {
+    /// Notes a contact with etcd or the standbys, and returns the time of the latest one.
+    pub fn had_contact(&mut self, at: MonoTime) -> MonoTime {
+        self.contact_at = self.contact_at.max(at);
+        self.contact_at
+    }
+
     /// Whether a deadline has just been sent to the guardian.
     pub fn is_arming(&self, now: MonoTime) -> bool {
         self.arm_ordered.is_some_and(|at| now < at + ARM_AGAIN)

@@ -16,7 +16,7 @@ pub struct Handover {
     pub candidate: Option<MemberName>,
     /// When the handover began.
     pub since: MonoTime,
-    /// Our WAL position when the request arrived.
+    /// Our WAL position when the request arrived, or when its preparation ended.
     #[serde(default)]
     pub written: Lsn,
     /// The stop was ordered at this moment.
@@ -35,6 +35,12 @@ pub struct Handover {
     /// PostgreSQL has not shut down cleanly, and the lock is released without the end of its WAL.
     #[serde(default)]
     pub killed: bool,
+    /// The smallest lag of a lagging member in bytes, and when it was seen, while the handover waits for it.
+    #[serde(default)]
+    pub backlog: Option<(u64, MonoTime)>,
+    /// The request has named no candidate, so this leader may choose another one, once.
+    #[serde(default)]
+    pub may_choose_again: bool,
 }
 
 /// What is remembered of requests in `/failover`.
@@ -46,6 +52,9 @@ pub struct LeaderRequest {
     pub seen: Option<(Revision, MonoTime)>,
     /// The last request that we refused.
     pub refused: Option<Refusal>,
+    /// When we last knew the current value of `/failover`.
+    #[serde(rename = "request_read_at")]
+    pub read_at: Option<MonoTime>,
 }
 
 impl LeaderRequest {

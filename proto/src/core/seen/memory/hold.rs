@@ -45,9 +45,8 @@ pub struct HoldAttempt {
 /// The steps of pausing the poolers, in order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HoldStep {
-    /// `CHECKPOINT` runs while clients still work.
-    Checkpoint,
-    /// The poolers are asked which databases can be paused.
+    /// The poolers are asked which databases can be paused. Older journals have a step `Checkpoint` before it.
+    #[serde(alias = "Checkpoint")]
     Survey,
     /// This record is written to `/hold`. Its first `own` poolers are paused next; the others remain from an earlier
     /// pause.

@@ -1,5 +1,5 @@
 //! State that cannot be observed: what began when, and what was tried. Plain data, part of the journal; losing it (an
-//! agent restart) costs time, and the knowledge by which a restored or emptied etcd is recognized.
+//! agent restart) costs time. What must survive a restart is [`Remembered`](super::Remembered).
 //!
 //! Each subject has its own struct and file, and is reset as a whole. The methods here reset them when we become the
 //! leader, when another member does, and when PostgreSQL has started.
@@ -12,6 +12,7 @@ mod handover;
 mod hold;
 mod housekeeping;
 mod leading;
+mod preparation;
 mod promotion;
 mod race;
 mod rejoin;
@@ -19,6 +20,7 @@ mod requests;
 mod server;
 mod slots;
 mod stalls;
+mod stream;
 mod suspicion;
 mod sync;
 
@@ -30,6 +32,7 @@ pub use handover::{Handover, LeaderRequest, Refusal};
 pub use hold::{ClientHold, HoldAttempt, HoldStep, OpenHold};
 pub use housekeeping::{Checkpoint, Housekeeping};
 pub use leading::{Leading, Recovered, SteppingDown};
+pub use preparation::{Checkpoints, Preparation};
 pub use promotion::{Candidacy, Promotion};
 pub use race::Race;
 pub use rejoin::{Rejoin, RewindState};
@@ -37,13 +40,14 @@ pub use requests::{Asked, Requests};
 pub use server::{Server, Starts};
 pub use slots::{LogicalSlots, SlotHistory, SlotMemory, SlotUse};
 pub use stalls::Stalls;
+pub use stream::Stream;
 pub use suspicion::Suspicion;
 pub use sync::SyncMemory;
 
-use crate::dcs::{ClusterView, PgRole, Trouble};
+use crate::dcs::{ClusterView, PgRole, PlannedChange, RecordState, Trouble};
 use crate::ids::{Epoch, JobId, MemberName};
 use crate::time::MonoTime;
-use crate::wal::Timeline;
+use crate::wal::{Lsn, Timeline};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -122,6 +126,12 @@ pub struct Memory {
     pub checkpoint: Checkpoint,
     /// A switchover or failover that we, as the leader, are carrying out.
     pub handover: Option<Handover>,
+    /// The work before a planned stop of our primary.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preparation: Option<Box<Preparation>>,
+    /// When a leader last failed, if no leader has handed over cleanly since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub leader_failed_at: Option<MonoTime>,
     /// The state of pausing and resuming the poolers.
     #[serde(default, skip_serializing_if = "ClientHold::is_empty")]
     pub hold: ClientHold,
@@ -137,6 +147,9 @@ pub struct Memory {
     /// Signs of life from a leader that rarely rewrites its lease record.
     #[serde(default)]
     pub doubt: Doubt,
+    /// Whether WAL arrives.
+    #[serde(default)]
+    pub stream: Stream,
     /// The state of a quorum failover from a leader that is suspected to be down.
     pub suspicion: Suspicion,
     /// Logical slots that are copied from the leader.
@@ -166,12 +179,29 @@ pub struct LastLocked {
     /// The leader's published site.
     #[serde(default)]
     pub site: Option<String>,
+    /// The leader has held `/record`, so it runs garden-agent.
+    #[serde(default)]
+    pub native: bool,
 }
 
 impl Memory {
     /// The member to which this leader is handing over.
     pub fn candidate(&self) -> Option<&MemberName> {
         self.handover.as_ref()?.candidate.as_ref()
+    }
+
+    /// Whether the stop of our primary is being prepared for this change. Its request then counts as begun.
+    pub fn prepares(&self, change: PlannedChange) -> bool {
+        self.preparation
+            .as_ref()
+            .is_some_and(|preparation| preparation.change == change)
+    }
+
+    /// Whether a switchover has begun with a working primary, and has not stopped it yet.
+    pub fn awaits_switchover(&self) -> bool {
+        let handover = self.handover.as_ref();
+        handover
+            .is_some_and(|it| it.switchover && it.written != Lsn::NONE && it.stop_ordered.is_none())
     }
 
     /// We lead: the race is over.
@@ -216,7 +246,12 @@ impl Memory {
             Some(record) => record.site.clone(),
             None => same.and_then(|last| last.site.clone()),
         };
+        let native = match &view.record {
+            Some(entry) => entry.record.state != RecordState::Compatible,
+            None => same.is_some_and(|last| last.native),
+        };
         if let Some(last) = same
+            && last.native == native
             && last.timeline == timeline
             && last.site == site
             && last.members.iter().eq(reachable.clone())
@@ -232,6 +267,7 @@ impl Memory {
             members,
             timeline,
             site,
+            native,
         }));
     }
 }

@@ -15,6 +15,8 @@ pub struct Server {
     orphans_since: Option<MonoTime>,
     told_to_promote: Option<i32>,
     source_set: bool,
+    commits_locally: bool,
+    open_at: MonoTime,
 }
 
 impl Server {
@@ -83,9 +85,25 @@ impl Server {
         self.source_set
     }
 
+    /// When PostgreSQL may last have accepted sessions.
+    pub fn open_at(&self) -> MonoTime {
+        self.open_at
+    }
+
+    /// `synchronous_commit` was `off` or `local` when PostgreSQL last responded.
+    pub fn commits_locally(&self) -> bool {
+        self.commits_locally
+    }
+
     /// Notes since when the server has been starting, unreadable, or without a postmaster.
     pub fn observe(&mut self, seen: &Observation) {
         let postgres = &seen.postgres;
+        if matches!(postgres.sql, Sql::Sample(_) | Sql::Silent) {
+            self.open_at = seen.now;
+        }
+        if let Sql::Sample(sample) = &postgres.sql {
+            self.commits_locally = sample.commits_locally();
+        }
         let since = |before: Option<MonoTime>, is: bool| is.then(|| before.unwrap_or(seen.now));
         self.orphans_since = since(self.orphans_since, postgres.process == Process::Orphans);
         self.unreadable_since = since(

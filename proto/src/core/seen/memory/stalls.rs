@@ -19,12 +19,16 @@ pub struct Stalls {
     pub extended: Option<(Epoch, MonoTime)>,
     /// The time after which the next extension was due.
     pub extend_every: Duration,
+    /// The shortest lease that the renewal thread was given since the last extension.
+    pub lease_wanted: Option<Duration>,
     /// At the last decision, another member held the leader lock in `/record`.
     pub foreign_record: bool,
     /// When this member took over from a leader that had not released the lock.
     pub took_over_at: Option<MonoTime>,
     /// Since when this leader has been the only member.
     pub alone_since: Option<MonoTime>,
+    /// A member that still has its key does not respond to this leader.
+    pub member_lost: bool,
 }
 
 impl Stalls {

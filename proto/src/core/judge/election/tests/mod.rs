@@ -1,5 +1,6 @@
 //! Which member may lead, given the status responses of the other members.
 
+mod evidence;
 mod sites;
 mod timelines;
 
@@ -127,6 +128,7 @@ impl Situation {
             last: &last,
             answers: &self.answers,
             config: &self.config,
+            backlog: 0,
         })
     }
 
@@ -217,6 +219,14 @@ fn synchronous_races_follow_the_published_vectors() {
         Verdict::Best,
         "C does not count"
     );
+}
+
+#[test]
+fn no_member_defers_to_a_standby_that_rejects_its_agent() {
+    let ahead = || situation(json!({})).answer("C", 200);
+    assert_ne!(ahead().ask("B", 100), Verdict::Best);
+    let locked_out = ahead().with(|s| s.status("C").locked_out = true);
+    assert_eq!(locked_out.ask("B", 100), Verdict::Best);
 }
 
 #[test]

@@ -179,12 +179,33 @@ pub fn check(local: &LocalPostgres, lineage: &Lineage) -> Divergence {
 /// Detects divergence from `/history` when the leader cannot be queried. `None` proves nothing, because the last line
 /// may not be written yet.
 pub fn noted(local: &LocalPostgres, history: &HistoryRecord) -> Option<Diverged> {
-    let end = local_end(local).ok()?;
+    in_history(&local_end(local).ok()?, history)
+}
+
+/// As [`noted`], for a standby that has reported `position`, of which `backlog` bytes are not replayed.
+pub fn reported(
+    history: &HistoryRecord,
+    timeline: Timeline,
+    position: Lsn,
+    backlog: u64,
+) -> Option<Diverged> {
+    let replayed = Lsn(position.0.saturating_sub(backlog));
+    in_history(
+        &LocalEnd::Standby {
+            timeline,
+            replayed,
+            received: position,
+        },
+        history,
+    )
+}
+
+fn in_history(end: &LocalEnd, history: &HistoryRecord) -> Option<Diverged> {
     // A promotion may have skipped timeline numbers, so use the first line whose timeline is at
     // least ours.
     let ended = |line: &&HistoryLine| line.reason != CLAIMED && line.timeline >= end.timeline();
     let line = history.lines.iter().find(ended)?;
-    match beside(&end, line.lsn) {
+    match beside(end, line.lsn) {
         Divergence::Need { why } => Some(why),
         Divergence::Same | Divergence::Unknown { .. } => None,
     }

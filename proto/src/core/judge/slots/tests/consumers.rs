@@ -171,3 +171,25 @@ fn consumers_wait_for_each_standby_that_may_be_promoted() {
     leader.sample.slots.retain(|row| row.name != "pg2");
     assert_eq!(list(&leader), ["pg6"], "a missing slot");
 }
+
+#[test]
+fn a_standby_leader_drops_a_copied_logical_slot_unless_it_was_used() {
+    for used in [false, true] {
+        let (mut node, mut history) = (node("pg1"), SlotHistory::default());
+        node.config = ClusterConfig::parse(
+            json!({"standby_cluster": {"host": "x"}})
+                .as_object()
+                .unwrap(),
+        );
+        node.sample.in_recovery = true;
+        node.row(SlotRow {
+            active: used,
+            ..logical("cdc", 5)
+        });
+        at(&node, &mut history, 0);
+        node.sample.slots[0].active = false;
+        at(&node, &mut history, 1);
+        at(&node, &mut history, 100);
+        assert_eq!(at(&node, &mut history, YEAR).drop.is_empty(), used);
+    }
+}

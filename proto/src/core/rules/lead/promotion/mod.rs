@@ -1,6 +1,7 @@
 //! We hold the lock, and PostgreSQL is in recovery: becoming the primary.
 
 use crate::config::SyncMode;
+use crate::core::judge::quorum;
 use crate::core::judge::tenure::{Lock, Tenure};
 use crate::core::judge::{history, lag, sync, transactions};
 use crate::core::reason::Reason;
@@ -9,7 +10,8 @@ use crate::core::rules::steps::{configure, fence, peers, release, upstream};
 use crate::core::seen::{
     Candidacy, CommitWait, Job, Process, Promotion, RunningJob, Task, TaskResult,
 };
-use crate::dcs::SyncRecord;
+
+use crate::dcs::{ClusterView, Txn};
 use crate::wal::Timeline;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -115,7 +117,11 @@ pub fn highest_timeline(cx: &Context, mine: Timeline) -> Timeline {
         .as_ref()
         .map(|(file, _)| file.timeline);
     let keys = cx.view().into_iter().flat_map(|view| view.members.values());
-    let all = [Some(mine), files].into_iter();
+    // Unless etcd has lost it, the remembered number may be our own reservation.
+    let remembered = cx.remembered().and_then(|known| known.timeline);
+    let lost =
+        remembered.filter(|_| remembered > cx.view().and_then(ClusterView::highest_timeline));
+    let all = [Some(mine), files, lost].into_iter();
     all.chain(keys.map(|m| m.record.timeline))
         .chain(peers::numbers_in_use(cx).map(|(_, timeline)| timeline))
         .flatten()
@@ -149,62 +155,56 @@ fn claim_timeline(cx: &mut Context) -> Option<Timeline> {
 /// the next election finds every acknowledged commit.
 fn prepare_sync(cx: &mut Context) -> Option<Reason> {
     let view = cx.view()?;
-    let strict = cx.settings.cluster.synchronous_mode_strict;
-    let role = configure::Role::Promoting(view, &cx.settings.me);
-    match cx.settings.cluster.synchronous_mode {
-        SyncMode::Off if view.sync.is_active() => {
-            // If the mode were switched on again, the standbys would rely on this outdated key (guarantee S3).
-            cx.write(
-                Task::Sync,
-                transactions::delete_sync(&view.sync, cx.settings),
-            );
-            return Some(Reason::PreparePromotion {
-                what: "the sync key".into(),
-            });
-        }
-        SyncMode::Off => {
-            // Commits are asynchronous, so a configuration that PostgreSQL rejects need not block the promotion.
-            let settled = configure::as_role(cx, role) || refuses_configuration(cx);
-            return (!settled).then(|| Reason::PreparePromotion {
-                what: "configuration".into(),
-            });
-        }
-        SyncMode::On => {
-            let prepared = sync::pre_promotion(view, &cx.settings.me, strict);
-            // If we are promoted again, `/sync` already names us as leader. It must still be
-            // rewritten if it lists standbys that commits will no longer wait for (guarantee S3).
-            let named: BTreeSet<&String> = view.sync.standbys.iter().collect();
-            let same = view.sync.leader.as_ref() == Some(&cx.settings.me)
-                && named == prepared.standbys.iter().collect();
-            if !same || !cx.sync_key_is_known() {
-                let txn = transactions::write_sync(&view.sync, cx.settings, &prepared.standbys, 0);
-                cx.write(Task::Sync, txn);
-                return Some(Reason::PreparePromotion {
-                    what: "the sync key".into(),
-                });
-            }
-        }
-        SyncMode::Quorum => {
-            if view.sync.leader.as_ref() == Some(&cx.settings.me) && !cx.sync_key_is_known() {
-                // A write of `/sync` from before the agent's restart may still be in flight, and its condition on the
-                // leader's name holds again. Rewriting the key unchanged makes that write fail.
-                let SyncRecord {
-                    standbys, quorum, ..
-                } = &view.sync;
-                let txn = transactions::write_sync(&view.sync, cx.settings, standbys, *quorum);
-                cx.write(Task::Sync, txn);
-                return Some(Reason::PreparePromotion {
-                    what: "the sync key".into(),
-                });
-            }
-        }
+    let preparing = |what: &str| Reason::PreparePromotion { what: what.into() };
+    if let Some(txn) = change_of_sync_key(cx, view) {
+        cx.write(Task::Sync, txn);
+        return Some(preparing("the sync key"));
     }
-    let unprepared = Reason::PreparePromotion {
-        what: "synchronous standby names".into(),
-    };
-    match configure::as_role(cx, role) {
+    let configured = configure::as_role(cx, configure::Role::Promoting(view, &cx.settings.me));
+    if cx.settings.cluster.synchronous_mode == SyncMode::Off {
+        // Commits are asynchronous, so a configuration that PostgreSQL rejects need not block the promotion.
+        return (!configured && !refuses_configuration(cx)).then(|| preparing("configuration"));
+    }
+    let unprepared = preparing("synchronous standby names");
+    match configured {
         true => wait_for_checkpointer(cx, unprepared),
         false => Some(unprepared),
+    }
+}
+
+/// The write of `/sync` that must precede the promotion.
+fn change_of_sync_key(cx: &Context, view: &ClusterView) -> Option<Txn> {
+    let (key, settings) = (&view.sync, cx.settings);
+    let is_ours = key.leader.as_ref() == Some(&settings.me);
+    match settings.cluster.synchronous_mode {
+        // If the mode were switched on again, the standbys would rely on this outdated key (guarantee S3).
+        SyncMode::Off => key
+            .is_active()
+            .then(|| transactions::delete_sync(key, settings)),
+        SyncMode::On => {
+            let prepared =
+                sync::pre_promotion(view, &settings.me, settings.cluster.synchronous_mode_strict);
+            // If we are promoted again, `/sync` already names us as leader. It must still be
+            // rewritten if it lists standbys that commits will no longer wait for (guarantee S3).
+            let named: BTreeSet<&String> = key.standbys.iter().collect();
+            let same = is_ours && named == prepared.standbys.iter().collect();
+            (!same || !cx.sync_key_is_known())
+                .then(|| transactions::write_sync(key, settings, &prepared.standbys, 0))
+        }
+        // A write of `/sync` from before the agent's restart may still be in flight, and its condition on the
+        // leader's name holds again. Rewriting the key unchanged makes that write fail.
+        SyncMode::Quorum if is_ours => (!cx.sync_key_is_known())
+            .then(|| transactions::write_sync(key, settings, &key.standbys, key.quorum)),
+        SyncMode::Quorum => {
+            // The standby may have caught up while our write is in flight. That write must not arrive after the promotion.
+            let unchanged = || {
+                cx.sync_write_is_open()
+                    .then(|| (key.standbys.clone(), key.quorum))
+            };
+            let (voters, quorum) =
+                quorum::without_diverged(view, &settings.me).or_else(unchanged)?;
+            Some(transactions::narrow_sync(key, settings, &voters, quorum))
+        }
     }
 }
 

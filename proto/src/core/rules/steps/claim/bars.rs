@@ -40,6 +40,13 @@ pub fn cannot_fence(cx: &mut Context) -> Option<Reason> {
     None
 }
 
+/// A promotion needs a session.
+pub fn locked_out(cx: &mut Context) -> Option<Reason> {
+    cx.sample()?
+        .locked_out
+        .then(|| not_allowed("PostgreSQL rejects the agent's login"))
+}
+
 pub fn failed_lately(cx: &mut Context) -> Option<Reason> {
     let at = cx
         .memory
@@ -161,8 +168,18 @@ pub fn unknown_cluster(cx: &mut Context) -> Option<Reason> {
 fn seeds_standby_cluster(cx: &Context, view: &ClusterView) -> bool {
     cx.settings.cluster.standby_cluster.is_some()
         && cx.seen.no_stored_config
+        && !cx.remembered().is_some_and(|known| known.writable)
         && cx.memory.last_locked.is_none()
         && view.initialize.is_none()
         && view.record.is_none()
         && !view.members.values().any(|entry| entry.record.is_primary())
+}
+
+/// Guarantee S2x: `/record` was deleted, and the leader that held it may not have noticed.
+pub fn lock_deleted(cx: &mut Context) -> Option<Reason> {
+    let until = outdated::lost_lease_ends(cx).filter(|until| cx.seen.now < *until)?;
+    cx.wake(until);
+    Some(not_allowed(
+        "/record was deleted: waiting for ttl, until the last leader's lease is over",
+    ))
 }

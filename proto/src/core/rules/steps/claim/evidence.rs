@@ -77,10 +77,27 @@ pub fn running_primary(cx: &Context, sample: &SqlSample) -> Option<(Excluded, Co
     // S3), and may have agreed not to take over from a leader in failsafe mode (guarantee S20).
     let proof = match up_to_date && epochs::led_last(cx) {
         true => Proof::LedLast,
-        false => cx.paused().then_some(Proof::Operator)?,
+        false => {
+            (cx.paused() && (up_to_date || !missed_a_leader(cx))).then_some(Proof::Operator)?
+        }
     };
     let fits = cx.lock == Lock::Free && !sample.in_recovery && cx.foreign_system().is_none();
     fits.then_some((Excluded(Exclusion::Ourselves), Complete(proof)))
+}
+
+/// Whether another member has led while this one still took itself for the leader. No operator has chosen its primary.
+fn missed_a_leader(cx: &Context) -> bool {
+    let last = cx
+        .memory
+        .last_locked
+        .as_ref()
+        .and_then(|last| last.leader.as_ref());
+    let record = cx
+        .view()
+        .and_then(|view| view.record.as_ref())
+        .filter(|_| cx.is_native());
+    last == Some(&cx.settings.me)
+        && record.is_some_and(|entry| entry.record.owner != cx.settings.me)
 }
 
 /// We have bootstrapped a cluster, and etcd knows no other.

@@ -25,20 +25,33 @@ pub struct Admitted(Exclusion);
 
 /// Checks all conditions that do not depend on WAL. The error is the first one that forbids a claim.
 pub fn admit(cx: &mut Context, Excluded(why): Excluded) -> Result<Admitted, Reason> {
+    if why == Exclusion::Ourselves
+        && !cx.may_write()
+        && !cx.paused()
+        && let Some(reason) = bars::lock_deleted(cx)
+    {
+        // A `/leader` with our name may belong to a copy of this member.
+        return Err(reason);
+    }
     // These conditions keep a member from becoming the primary. They are no reason to stop one.
     if matches!(why, Exclusion::Ourselves | Exclusion::NewCluster(_)) {
         return Ok(Admitted(why));
     }
     // Each condition, and whether this claim is exempt from it.
-    let table: [(Bar, bool); 6] = [
+    let table: [(Bar, bool); 8] = [
         (bars::failed_lately, false),
         (bars::tagged, false),
+        (bars::locked_out, false),
         // Nothing is fenced in pause.
         (bars::cannot_fence, cx.paused()),
         // This applies in pause, too, because a leader without etcd does not know of the pause.
         (bars::promised_time, false),
         // In pause no primary stops at the end of its lease, so waiting for that would prove nothing.
         (bars::unknown_cluster, cx.paused()),
+        (
+            bars::lock_deleted,
+            cx.paused() || why == Exclusion::Operator,
+        ),
         (bars::not_in_failsafe, why == Exclusion::Operator),
     ];
     let mut applicable = table.into_iter().filter(|(_, exempt)| !exempt);

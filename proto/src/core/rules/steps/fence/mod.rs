@@ -6,13 +6,14 @@
 //! |---|---|---|
 //! | paused | cleared, unless a writable server has lost the lock | left |
 //! | not published yet | set by [`ready_to_publish`] | left |
-//! | the lock is ours | that of the lease or the failsafe grants | stopped shortly before it |
+//! | the lock is ours | that of the lease or the failsafe grants | stopped shortly before it, or in [`isolation`] |
 //! | cannot write | cleared, unless a claim is pending | left |
 //! | may write; another member leads, or our `/record` has expired | kept | stopped now |
 //! | may write; the lock may become ours again | kept | stopped before the deadline, or after `retry_timeout` |
 
 mod deadline;
 mod grants;
+mod isolation;
 
 pub use deadline::{may_open, ready_to_publish, within};
 pub use grants::is_granted;
@@ -95,6 +96,11 @@ fn with_lock(cx: &mut Context, tenure: &Tenure, server: Exposure) -> Option<Reas
         if writes || will_lead || cx.seen.guardian.armed.is_some() {
             deadline::set(cx, tenure);
         }
+        if (writes || (restarts && cx.is_down() && !leaves))
+            && isolation::may_be_replaced(cx, tenure)
+        {
+            return demote(cx, StopReason::Offline, StopMode::Fast, Reason::LeaseSpent);
+        }
         return None;
     }
     cx.wake(tenure.deadline);
@@ -159,6 +165,7 @@ fn without_lock(cx: &mut Context, since: MonoTime) -> Option<Reason> {
 
 /// Stops the server. Returns `None` if a stop job or the shutdown of the agent does that already.
 fn demote(cx: &mut Context, why: StopReason, mode: StopMode, reason: Reason) -> Option<Reason> {
+    cx.must_stop = true;
     let guardian = &cx.seen.guardian;
     let serves_clients = cx.seen.job.as_ref().is_some_and(|running| {
         matches!(

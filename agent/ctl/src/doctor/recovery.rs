@@ -1,0 +1,25 @@
+//! Reports a setting that keeps clients waiting after a crash.
+
+use super::Patient;
+use super::notes::Notes;
+
+/// Many files spell out Patroni's default of `primary_start_timeout`, which then counts as the owner's choice.
+pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
+    let (cluster, config) = (patient.cluster, &patient.cluster.config);
+    let could_hand_over = config.is_synchronous()
+        && cluster.standbys().count() >= 2
+        && cluster
+            .members()
+            .all(|(_, record)| record.capabilities.is_some());
+    if could_hand_over
+        && config.primary_start_timeout_chosen
+        && config.primary_start_timeout > config.native.patience.duration()
+    {
+        let text = format!(
+            "primary_start_timeout (or master_start_timeout) is set, so after a crash clients wait up to {} s for the \
+             recovery. Remove it with `gardenctl edit-config`, and a standby takes over at once without losing a commit",
+            config.primary_start_timeout.as_secs()
+        );
+        notes.warn("crash recovery", text);
+    }
+}

@@ -1,0 +1,82 @@
+//! Decides which WAL files are copied aside before a checkpoint recycles them, and which copies are removed.
+
+use super::Server;
+use crate::postgres::pgdata::unarchived::Unarchived;
+use proto::archive::{Ledger, WalFile};
+use std::collections::BTreeSet;
+use std::io;
+use std::time::Duration;
+
+/// A working archiver is done with a segment within this time, so younger ones of the current timeline are not copied.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// Keeps copies of the oldest owed files, of `limit` bytes at most. Returns the owed files of ended timelines that
+/// this member has, in `pg_wal` or as a copy. Does blocking I/O.
+pub(super) fn adjust(
+    files: &Unarchived,
+    ledger: &Ledger,
+    server: &Server,
+    limit: u64,
+) -> io::Result<BTreeSet<WalFile>> {
+    let (current, size) = (server.history.timeline, ledger.segment_bytes());
+    let debts = ledger.debts(&server.history, server.position);
+    let is_owed = |file: &WalFile| debts.iter().any(|debt| debt.contains(*file));
+    let mut ready = files.ready(ledger)?;
+    for file in ready
+        .iter()
+        .filter(|file| file.timeline < current && ledger.is_settled(**file))
+    {
+        files.mark_done(&ledger.name(*file));
+    }
+    // A primary recycles nothing that waits for its archiver.
+    ready.retain(|_| server.is_primary);
+    // A restarted standby's position is too low at first, so the end of its timeline is unknown.
+    let is_obsolete =
+        |file: &WalFile| ledger.is_settled(*file) || (file.timeline < current && !is_owed(file));
+    let mut copied = evict(files, ledger, limit, is_obsolete)?;
+    if debts.is_empty() {
+        return Ok(BTreeSet::new());
+    }
+    let mut present = files.complete(ledger)?;
+    present.retain(|file| is_owed(file) && file.segment < Some(server.position.0 / size));
+    for file in (&present - &copied)
+        .difference(&ready)
+        .filter(|file| file.segment.is_some())
+    {
+        let name = ledger.name(*file);
+        let is_young = file.timeline == current && files.age(&name) < PATIENCE;
+        if is_young || (copied.len() as u64 + 1) * size > limit || !files.has_room(2 * size) {
+            break;
+        }
+        match files.copy(&name) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            result => result?,
+        }
+        copied.insert(*file);
+    }
+    Ok(present
+        .union(&copied)
+        .filter(|file| file.timeline < current)
+        .copied()
+        .collect())
+}
+
+/// Removes obsolete copies, and the newest ones beyond `limit` bytes or on a crowded disk. Returns the others.
+pub(super) fn evict(
+    files: &Unarchived,
+    ledger: &Ledger,
+    limit: u64,
+    is_obsolete: impl Fn(&WalFile) -> bool,
+) -> io::Result<BTreeSet<WalFile>> {
+    let (obsolete, mut copied): (BTreeSet<_>, BTreeSet<_>) =
+        files.copied(ledger).into_iter().partition(is_obsolete);
+    for file in obsolete {
+        files.remove(&ledger.name(file))?;
+    }
+    while (copied.len() as u64 * ledger.segment_bytes() > limit || !files.has_room(0))
+        && let Some(file) = copied.pop_last()
+    {
+        files.remove(&ledger.name(file))?;
+    }
+    Ok(copied)
+}

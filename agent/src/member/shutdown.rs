@@ -1,0 +1,37 @@
+//! Termination signals, and what systemd is told about the progress of a shutdown.
+
+use super::Member;
+use crate::systemd;
+use proto::core::seen::{Job, Urgency};
+
+impl Member {
+    pub(super) fn terminate(&mut self) {
+        let wishes = &mut self.observation.wishes;
+        if std::mem::replace(&mut wishes.shutdown, true) {
+            wishes.urgency = Urgency::Now;
+            return;
+        }
+        tracing::info!("shutting down: received a signal to terminate");
+        systemd::stopping();
+        if systemd::listens() {
+            wishes.urgency = Urgency::Awaited;
+        }
+    }
+
+    /// Keeps systemd waiting during the preparation and the shutdown checkpoint. Both end by themselves when they make
+    /// no progress; the archiving after them does not.
+    pub(super) fn report_shutdown(&self) {
+        if !self.observation.wishes.shutdown {
+            return;
+        }
+        let job = self.observation.job.as_ref();
+        let stops = job.is_some_and(|running| {
+            matches!(running.job, Job::Stop { .. }) && running.ended.is_none()
+        });
+        if (stops || self.memory.preparation.is_some())
+            && !self.memory.trouble.is_some_and(|trouble| trouble.hangs())
+        {
+            systemd::still_stopping(&self.published.borrow().reason);
+        }
+    }
+}

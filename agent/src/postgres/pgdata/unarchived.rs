@@ -1,0 +1,224 @@
+//! `DATA_DIR.garden/unarchived`: the ledger of the archive, and copies of the WAL that the archive lacks. PostgreSQL
+//! overwrites recycled segments, so hard links would not do. All functions do blocking I/O.
+
+use super::files::{copy_durably, has_room, write_durably};
+use proto::archive::{Ledger, WalFile};
+use proto::wal::{Lsn, Timeline, TimelineHistory};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+/// Held while the ledger's file is read and rewritten.
+static UPDATE: Mutex<()> = Mutex::new(());
+
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+struct Stored {
+    ledger: Ledger,
+    /// The timeline that this server has written, while its `.done` files mean "archived". On a standby, and after a
+    /// rewind, they only mean "complete".
+    wrote: Option<Timeline>,
+}
+
+/// The WAL files of a member.
+#[derive(Clone, Debug)]
+pub(crate) struct Unarchived {
+    wal: PathBuf,
+    pub copies: PathBuf,
+}
+
+fn list(dir: &Path, ledger: &Ledger, suffix: &str) -> io::Result<BTreeSet<WalFile>> {
+    let mut found = BTreeSet::new();
+    for entry in fs::read_dir(dir)? {
+        let name = entry?.file_name();
+        found.extend(
+            name.to_str()
+                .and_then(|name| ledger.parse(name.strip_suffix(suffix)?)),
+        );
+    }
+    Ok(found)
+}
+
+impl Unarchived {
+    pub fn of(data_dir: &Path) -> Self {
+        Self {
+            wal: data_dir.join("pg_wal"),
+            copies: crate::journal::path(data_dir).with_file_name("unarchived"),
+        }
+    }
+
+    fn create(&self) -> io::Result<()> {
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&self.copies)
+    }
+
+    /// Removes the ledger and the copies.
+    pub fn clear(&self) -> io::Result<()> {
+        match self.copies.exists() {
+            true => fs::remove_dir_all(&self.copies),
+            false => Ok(()),
+        }
+    }
+
+    fn update(&self, change: impl FnOnce(&mut Stored) -> io::Result<()>) -> io::Result<()> {
+        let _turn = UPDATE.lock().unwrap_or_else(PoisonError::into_inner);
+        let path = self.copies.join("ledger.json");
+        // The other members replace a ledger that is lost.
+        let before: Stored =
+            serde_json::from_slice(&fs::read(&path).unwrap_or_default()).unwrap_or_default();
+        let mut stored = before.clone();
+        change(&mut stored)?;
+        if stored == before {
+            return Ok(());
+        }
+        self.create()?;
+        write_durably(&path, &serde_json::to_vec(&stored)?, 0o600)
+    }
+
+    /// Adds the stored ledger and the progress of the local archiver to `ledger`, and stores the result. `writes` is the
+    /// position of a running primary.
+    pub fn record(
+        &self,
+        ledger: &mut Ledger,
+        history: &TimelineHistory,
+        writes: Option<Lsn>,
+    ) -> io::Result<()> {
+        self.update(|stored| {
+            if !ledger.is_of_same_cluster(&stored.ledger) {
+                *stored = Stored::default();
+                self.clear()?;
+            }
+            let wrote = writes.map(|_| history.timeline);
+            if stored.wrote != wrote {
+                self.close(stored)?;
+            }
+            let replaced = [stored.ledger.follow(history), ledger.follow(history)].concat();
+            for file in self
+                .copied(ledger)
+                .into_iter()
+                .filter(|file| replaced.contains(&file.timeline))
+            {
+                self.remove(&ledger.name(file))?;
+            }
+            ledger.merge(&stored.ledger);
+            if let Some(position) = writes {
+                ledger.archiver_reached(history.timeline, position, &self.waiting(ledger)?);
+            }
+            ledger.follow(history);
+            *stored = Stored {
+                ledger: ledger.clone(),
+                wrote,
+            };
+            Ok(())
+        })
+    }
+
+    /// Stores what this former primary has archived in its last seconds.
+    pub fn before_rewind(&self) -> io::Result<()> {
+        self.update(|stored| self.close(stored))
+    }
+
+    fn close(&self, stored: &mut Stored) -> io::Result<()> {
+        let (Some(timeline), ledger) = (stored.wrote.take(), &mut stored.ledger) else {
+            return Ok(());
+        };
+        let done = list(&self.wal.join("archive_status"), ledger, ".done")?;
+        if let Some(last) = done
+            .iter()
+            .rfind(|file| file.timeline == timeline)
+            .and_then(|file| file.segment)
+        {
+            let ready = self.ready(ledger)?;
+            ledger.archiver_reached(timeline, Lsn((last + 1) * ledger.segment_bytes()), &ready);
+        }
+        Ok(())
+    }
+
+    /// The files that a primary has not archived. A power cut can lose a `.ready` file, which PostgreSQL recreates much
+    /// later. Before the first report, a segment without a status is from the time without archiving.
+    fn waiting(&self, ledger: &Ledger) -> io::Result<BTreeSet<WalFile>> {
+        let mut unmarked = &list(&self.wal, ledger, "")?
+            - &list(&self.wal.join("archive_status"), ledger, ".done")?;
+        unmarked.retain(|file| {
+            file.segment.is_some() && ledger.tracks(file.timeline) && !ledger.is_settled(*file)
+        });
+        Ok(&unmarked | &self.ready(ledger)?)
+    }
+
+    /// The files that PostgreSQL archives when it runs as a primary.
+    pub fn ready(&self, ledger: &Ledger) -> io::Result<BTreeSet<WalFile>> {
+        list(&self.wal.join("archive_status"), ledger, ".ready")
+    }
+
+    /// Keeps PostgreSQL from archiving a file again, which many commands refuse for ever.
+    pub fn mark_done(&self, name: &str) {
+        let status = |suffix| self.wal.join(format!("archive_status/{name}.{suffix}"));
+        // The archiver or a restartpoint may have been quicker.
+        let _ = fs::rename(status("ready"), status("done"));
+    }
+
+    /// The complete files in `pg_wal`. A recycled segment has a valid name too, but no status file.
+    pub fn complete(&self, ledger: &Ledger) -> io::Result<BTreeSet<WalFile>> {
+        let known =
+            &self.ready(ledger)? | &list(&self.wal.join("archive_status"), ledger, ".done")?;
+        let mut files = list(&self.wal, ledger, "")?;
+        files.retain(|file| file.segment.is_none() || known.contains(file));
+        Ok(files)
+    }
+
+    pub fn copied(&self, ledger: &Ledger) -> BTreeSet<WalFile> {
+        list(&self.copies, ledger, "").unwrap_or_default()
+    }
+
+    /// The time since a file in `pg_wal` was last written; the maximum if that is unknown.
+    pub fn age(&self, name: &str) -> Duration {
+        let written = fs::metadata(self.wal.join(name)).and_then(|meta| meta.modified());
+        written
+            .ok()
+            .and_then(|at| at.elapsed().ok())
+            .unwrap_or(Duration::MAX)
+    }
+
+    /// Whether the disk has this many bytes to spare.
+    pub fn has_room(&self, bytes: u64) -> bool {
+        has_room(&self.copies, bytes).unwrap_or(false)
+    }
+
+    pub fn copy(&self, name: &str) -> io::Result<()> {
+        self.copy_to(name, &self.copies.join(name))
+    }
+
+    fn copy_to(&self, name: &str, to: &Path) -> io::Result<()> {
+        let from = self.wal.join(name);
+        // PostgreSQL renames a segment before it overwrites it.
+        copy_durably(&from, to, || fs::metadata(&from).map(drop))
+    }
+
+    /// Puts a file for `archive_command` into a directory of its own, and returns its path.
+    pub fn offer(&self, name: &str) -> io::Result<PathBuf> {
+        let dir = self.copies.join("offered");
+        self.withdraw();
+        self.create()?;
+        // Asynchronous pgBackRest looks for status files there.
+        fs::create_dir_all(dir.join("archive_status"))?;
+        fs::write(dir.join(format!("archive_status/{name}.ready")), "")?;
+        fs::hard_link(self.copies.join(name), dir.join(name))
+            .or_else(|_| self.copy_to(name, &dir.join(name)))?;
+        Ok(dir.join(name))
+    }
+
+    /// Removes the offered file, if there is one.
+    pub fn withdraw(&self) {
+        let _ = fs::remove_dir_all(self.copies.join("offered"));
+    }
+
+    pub fn remove(&self, name: &str) -> io::Result<()> {
+        fs::remove_file(self.copies.join(name))
+    }
+}

@@ -1,0 +1,60 @@
+//! Work that keeps a server fast across a planned change: checkpoints, the buffer cache, and statistics.
+
+mod prewarm;
+
+pub use prewarm::{advice, prewarm};
+
+use super::connect;
+use super::context::{PgContext, chain};
+use tokio_postgres::Client;
+
+type Failure = Box<dyn std::error::Error + Send + Sync>;
+
+/// A connection limit of -2 marks a database whose `DROP` was interrupted.
+pub(crate) const DATABASES: &str = "SELECT datname::text FROM pg_catalog.pg_database \
+    WHERE datallowconn AND NOT datistemplate AND datconnlimit <> -2 ORDER BY 1";
+
+/// The owner of a database can set its `search_path`, and so replace functions that a superuser calls.
+pub(crate) const SAFE_PATH: &str = "SET search_path = pg_catalog, pg_temp";
+
+const UNLIMITED: &str = "SET statement_timeout = 0";
+
+async fn session(ctx: &PgContext, database: Option<&str>) -> Result<Client, Failure> {
+    Ok(connect::superuser_to(ctx, database, "garden-agent upkeep").await?)
+}
+
+async fn databases(ctx: &PgContext) -> Result<Vec<String>, Failure> {
+    let rows = session(ctx, None).await?.query(DATABASES, &[]).await?;
+    Ok(rows
+        .iter()
+        .map(|row| row.try_get(0))
+        .collect::<Result<_, _>>()?)
+}
+
+async fn execute(ctx: &PgContext, database: Option<&str>, statement: &str) -> Result<(), Failure> {
+    let client = session(ctx, database).await?;
+    client.batch_execute(UNLIMITED).await?;
+    Ok(client.batch_execute(statement).await?)
+}
+
+/// Runs `CHECKPOINT`. A restarted standby replays the WAL since its primary's last checkpoint.
+pub async fn checkpoint(ctx: &PgContext) -> Result<(), String> {
+    execute(ctx, None, "CHECKPOINT")
+        .await
+        .map_err(|err| chain(&*err))
+}
+
+/// Runs `ANALYZE` in each database. A promoted standby has not counted dead rows, so autovacuum would overlook them.
+/// The error names the databases that have failed.
+pub async fn analyze(ctx: &PgContext) -> Result<(), String> {
+    let mut failures = Vec::new();
+    for name in databases(ctx).await.map_err(|err| chain(&*err))? {
+        if let Err(err) = execute(ctx, Some(&name), "ANALYZE (SKIP_LOCKED)").await {
+            failures.push(format!("database {name}: {}", chain(&*err)));
+        }
+    }
+    match failures.is_empty() {
+        true => Ok(()),
+        false => Err(failures.join("; ")),
+    }
+}

@@ -1,0 +1,111 @@
+//! Two servers were promoted independently, and both have created a timeline 2.
+
+use crate::postgres::{Node, TIMEOUT, as_postgres, clone_of, primary};
+use garden_agent::postgres::connect::lineage;
+use proto::core::judge::remedy::divergence::{self, Diverged, Divergence};
+use proto::core::seen::{Job, JobEnd, StopMode, StopReason, Upstream};
+use proto::ids::Epoch;
+use proto::wal::Timeline;
+use std::cmp::Ordering;
+
+async fn stop(node: &mut Node) {
+    let job = Job::Stop {
+        mode: StopMode::Fast,
+        checkpoint_first: false,
+        timeout: Some(TIMEOUT),
+        why: StopReason::Shutdown,
+    };
+    assert!(matches!(node.job(job).await, JobEnd::Stopped { .. }));
+}
+
+async fn start(node: &mut Node, follow: Upstream) {
+    let timeout = TIMEOUT;
+    assert_eq!(
+        node.job(Job::StartStandby { follow, timeout }).await,
+        JobEnd::Done
+    );
+}
+
+async fn promote(node: &mut Node) {
+    let (epoch, above) = (Epoch(0), Timeline::FIRST);
+    assert_eq!(node.job(Job::Promote { epoch, above }).await, JobEnd::Done);
+    node.query(&format!("INSERT INTO {} VALUES (1)", node.name))
+        .await;
+}
+
+async fn compare(stopped: &mut Node, source: &Node) -> Divergence {
+    let theirs = lineage::ask(&stopped.ctx, source.name.into(), &source.upstream()).await;
+    let local = stopped.sample(|_| true).await;
+    divergence::check(&local, &theirs.expect("a history"))
+}
+
+/// `switch` compares the switch point of the server that is rewound with that of its source.
+async fn rewinds(port: u16, switch: Ordering) {
+    let mut a = primary("a", port, "").await;
+    a.query("CREATE TABLE a AS SELECT 0 AS n; CREATE TABLE b AS TABLE a")
+        .await;
+    let mut b = Node::new("b", port + 1, "");
+    assert_eq!(b.job(clone_of(&a)).await, JobEnd::Done);
+    b.streams_from(&a).await;
+    if switch.is_eq() {
+        stop(&mut a).await;
+    }
+    promote(&mut b).await;
+    stop(&mut a).await;
+    start(&mut a, Upstream::None).await;
+    promote(&mut a).await;
+    let history =
+        |node: &Node| std::fs::read(node.data().join("pg_wal/00000002.history")).expect("read");
+    assert_eq!(history(&a) == history(&b), switch.is_eq());
+
+    let (mut target, source) = if switch.is_lt() { (b, a) } else { (a, b) };
+    stop(&mut target).await;
+    let why = Diverged::SameNumber {
+        timeline: Timeline(2),
+    };
+    assert_eq!(
+        compare(&mut target, &source).await,
+        Divergence::Need { why }
+    );
+    // The finding outlasts the segment that proved it.
+    let first = "SELECT min(name) FROM pg_ls_waldir() WHERE name ~ '^00000002[0-9A-F]{16}$'";
+    let first = source.query(first).await.expect("a segment");
+    if switch.is_eq() {
+        let segment = target.data().join("pg_wal").join(first);
+        let hidden = target.data().join("hidden");
+        std::fs::rename(&segment, &hidden).expect("hidden");
+        let again = compare(&mut target, &source).await;
+        assert!(matches!(again, Divergence::Need { .. }), "{again:?}");
+        std::fs::rename(&hidden, &segment).expect("restored");
+    }
+    let rewind = Job::Rewind {
+        source: source.upstream(),
+    };
+    assert_eq!(target.job(rewind).await, JobEnd::Done);
+    start(&mut target, source.upstream()).await;
+    let left = "SELECT name FROM pg_ls_waldir() WHERE name LIKE '00000003%'";
+    assert_eq!(target.query(left).await, None);
+    let sum = |node: &Node| format!("SELECT sum(n) FROM {}", node.name);
+    assert_eq!(target.query(&sum(&target)).await.as_deref(), Some("0"));
+    source
+        .query(&format!("INSERT INTO {} VALUES (2)", source.name))
+        .await;
+    target.query_until(&sum(&source), "3").await;
+    stop(&mut target).await;
+    assert_eq!(compare(&mut target, &source).await, Divergence::Same);
+}
+
+#[test]
+fn a_timeline_that_began_earlier_is_rewound() {
+    as_postgres(rewinds(24380, Ordering::Less));
+}
+
+#[test]
+fn a_timeline_that_began_later_is_rewound() {
+    as_postgres(rewinds(24384, Ordering::Greater));
+}
+
+#[test]
+fn a_timeline_that_began_at_the_same_position_is_rewound() {
+    as_postgres(rewinds(24388, Ordering::Equal));
+}

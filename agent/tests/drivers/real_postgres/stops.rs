@@ -1,0 +1,84 @@
+//! Restarts whose shutdown is slow or blocked.
+
+use crate::postgres::{Node, TIMEOUT, as_postgres, primary};
+use garden_agent::postgres::PgEvent;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use proto::core::seen::{Job, JobEnd, Phase, Upstream};
+use proto::ids::JobId;
+
+fn restart(node: &mut Node) -> JobId {
+    node.start(Job::Restart {
+        timeout: TIMEOUT,
+        wish: None,
+        follow: Upstream::None,
+    })
+}
+
+/// The remaining phases of the running job, and its result.
+async fn rest_of_job(node: &mut Node) -> (Vec<Phase>, JobEnd) {
+    let mut phases = Vec::new();
+    let events = async {
+        loop {
+            match node.next(Some).await {
+                PgEvent::JobPhase { phase, .. } => phases.push(phase),
+                PgEvent::JobEnded(finished) => return finished.end,
+                _ => {}
+            }
+        }
+    };
+    let end = tokio::time::timeout(2 * TIMEOUT, events).await;
+    (phases, end.expect("the job ends"))
+}
+
+/// Whether a restart becomes an immediate shutdown if each of five segments takes this long to archive.
+async fn escalates(port: u16, seconds: u32) -> bool {
+    let extra = format!(
+        "postgresql: {{pg_ctl_timeout: 10, parameters: {{archive_mode: 'on', archive_command: 'sleep {seconds}'}}}}"
+    );
+    let mut a = primary("a", port, &extra).await;
+    for _ in 0..5 {
+        a.query("SELECT pg_logical_emit_message(false, '', ''), pg_switch_wal()")
+            .await;
+    }
+    restart(&mut a);
+    let (phases, end) = rest_of_job(&mut a).await;
+    assert_eq!(end, JobEnd::Done);
+    phases.contains(&Phase::StoppingImmediately)
+}
+
+#[test]
+fn a_restart_waits_for_an_archiver_that_advances() {
+    as_postgres(async { assert!(!escalates(24350, 3).await) });
+}
+
+#[test]
+fn a_restart_does_not_wait_for_an_archiver_that_hangs() {
+    as_postgres(async { assert!(escalates(24360, 600).await) });
+}
+
+/// A suspended postmaster blocks the check of the configuration, the checkpoint and the shutdown.
+#[test]
+fn a_restart_ends_in_the_phase_in_which_it_is_cancelled() {
+    as_postgres(async {
+        let mut a = primary("a", 24370, "").await;
+        let postmaster = a.guardian.postmaster().expect("running");
+        kill(Pid::from_raw(postmaster), Signal::SIGSTOP).expect("suspended");
+        for phase in [
+            None,
+            Some("checkpoint".into()),
+            Some(Phase::Stopping.to_string()),
+        ] {
+            let id = restart(&mut a);
+            if let Some(phase) = &phase {
+                a.phase_of(id, phase).await;
+            }
+            a.driver.cancel(id);
+            assert_eq!(
+                rest_of_job(&mut a).await,
+                (Vec::new(), JobEnd::Cancelled),
+                "{phase:?}"
+            );
+        }
+    });
+}

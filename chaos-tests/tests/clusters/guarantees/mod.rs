@@ -1,0 +1,24 @@
+//! Sequences of ordinary faults in which a commit could be lost, or no member could lead. The tests check what a client
+//! sees: which server accepts writes, and which rows it has.
+//!
+//! Members are counted from zero, so member 0 is node1, the first leader.
+
+mod crashes;
+mod divergence;
+mod elections;
+mod failsafe;
+mod lost_etcd;
+mod pause;
+mod requests;
+pub mod steps;
+mod takeovers;
+
+use serde_json::{Value, json};
+
+fn quorum() -> Value {
+    json!({ "synchronous_mode": "quorum" })
+}
+
+fn synchronous() -> Value {
+    json!({ "synchronous_mode": true })
+}

@@ -1,0 +1,53 @@
+//! Members that fail during a pause.
+
+use super::quorum;
+use crate::networked::scene;
+use anyhow::ensure;
+use chaos_tests::Fault;
+use serde_json::json;
+
+#[test]
+fn a_switchover_without_the_agent_of_a_voter_leaves_a_leader() {
+    scene(3, quorum(), async |scene| {
+        scene.lists("node2,node3").await?;
+        scene.cluster.ctl_ok(&["pause", "--wait"]).await?;
+        Fault::KillAgent(2).inject(&scene.cluster)?;
+        // The request may be refused or carried out.
+        scene
+            .cluster
+            .ctl(&["switchover", "--force", "--candidate", "node2"])
+            .await?;
+        scene.continues_without_loss().await
+    });
+}
+
+#[test]
+fn resume_is_refused_while_the_agent_of_the_primary_is_down() {
+    scene(2, json!({}), async |scene| {
+        let (cluster, leader) = (&scene.cluster, scene.member(0)?);
+        cluster.ctl_ok(&["pause", "--wait"]).await?;
+        Fault::KillAgent(0).inject(cluster)?;
+        let (status, output) = cluster.ctl(&["resume"]).await?;
+        ensure!(!status.success(), "resume has succeeded: {output}");
+        ensure!(
+            cluster.dynamic().await?["pause"] == true,
+            "the pause has ended"
+        );
+        leader.start()?;
+        leader.check_until("/primary", 200).await?;
+        cluster.ctl_ok(&["resume", "--wait"]).await?;
+        scene.continues_without_loss().await
+    });
+}
+
+#[test]
+fn a_primary_that_vanished_in_pause_is_replaced_before_wal_receiver_timeout() {
+    let dynamic = json!({ "postgresql": { "parameters": { "wal_receiver_timeout": "10min" } } });
+    scene(2, dynamic, async |scene| {
+        scene.cluster.ctl_ok(&["pause", "--wait"]).await?;
+        scene.cut_off(0)?;
+        scene.member(0)?.lose()?;
+        scene.cluster.patch(json!({ "pause": null })).await?;
+        scene.writes_on(&[1]).await
+    });
+}

@@ -1,0 +1,223 @@
+//! Schedules that once cost commits, writes or a member, and the worst cases of the rules that prevent that.
+
+use sim::clock::SEC;
+use sim::defects::schedules;
+use sim::faults::Kind::*;
+use sim::run::presets::{DEFAULTS, USUAL};
+use sim::run::{Nursery, Outcome, Plan, Shape, run};
+
+/// Every seed must pass the general checks, and have the `wanted` outcome.
+#[track_caller]
+fn always(plan: Plan, wanted: impl Fn(&Outcome) -> bool) {
+    with_seeds(20, plan, wanted);
+}
+
+#[track_caller]
+pub fn with_seeds(seeds: u64, mut plan: Plan, wanted: impl Fn(&Outcome) -> bool) {
+    let mut nursery = Nursery::default();
+    for seed in 0..seeds {
+        plan.seed = seed;
+        let outcome = run(&plan, &mut nursery, false);
+        if outcome.failed.is_some() || !wanted(&outcome) {
+            let lines = run(&plan, &mut nursery, true).trace.lines;
+            lines.iter().for_each(|line| println!("{line}"));
+            panic!(
+                "seed {seed}: {:?}, pause of {} s",
+                outcome.failed,
+                outcome.pause / SEC
+            );
+        }
+    }
+}
+
+macro_rules! pass {
+    ($($schedule:ident),+) => {$(
+        #[test]
+        fn $schedule() {
+            always(schedules::$schedule(), |_| true);
+        }
+    )+};
+}
+
+pass!(
+    long_recovery,
+    killed_backend,
+    restart_of_a_large_primary,
+    distant_voter,
+    diverged_candidate,
+    disk_lost_after_a_cut_off,
+    isolated_with_a_grown_lease,
+    archive_ahead,
+    leader_returns_and_recovers,
+    crash_without_rewind,
+    standby_lost_before_an_outage,
+    standby_crashes_in_an_outage,
+    leader_lost_in_a_bulk_load,
+    switchover_with_a_backlog,
+    leader_reaches_only_the_agents
+);
+
+fn is_calm(outcome: &Outcome) -> bool {
+    !outcome.reached("primary-stopped")
+}
+
+#[test]
+fn a_leader_survives_a_restart_of_its_agent_without_etcd() {
+    for sync in ["off", "on", "quorum"] {
+        let faults = [(EtcdDown, 0, 0, 40_000), (AgentCrash, 0, 12_000, 1_000)];
+        always(
+            Plan::written(Shape::of(&DEFAULTS, 3, sync), &faults),
+            is_calm,
+        );
+    }
+}
+
+#[test]
+fn a_standby_that_reboots_without_etcd_streams_again() {
+    let faults = [(EtcdDown, 0, 0, 40_000), (PowerLoss, 1, 12_000, 500)];
+    always(
+        Plan::written(Shape::of(&DEFAULTS, 2, "on"), &faults),
+        |outcome| is_calm(outcome) && outcome.reached("start-alone"),
+    );
+}
+
+#[test]
+fn a_manual_failover_does_not_overrule_a_voter_with_more_commits() {
+    let faults = [
+        (CutPg, 0, 0, 20_000),
+        (PowerLoss, 0, 2_000, 20_000),
+        (Failover, 0, 2_100, 1),
+    ];
+    let shape = Shape {
+        quorum_failover: false,
+        ..crate::scenarios::shape()
+    };
+    always(Plan::written(shape, &faults), |outcome| {
+        outcome.promotions > 0
+    });
+}
+
+#[test]
+fn a_request_expires_while_the_leader_lacks_etcd() {
+    let faults = [(CutEtcd, 0, 0, 25_000), (Switchover, 0, 1_000, 1)];
+    always(
+        Plan::written(Shape::of(&DEFAULTS, 3, "off"), &faults),
+        is_calm,
+    );
+}
+
+#[test]
+fn a_deleted_lock_is_waited_out() {
+    let faults = [
+        (Isolate, 0, 0, 60_000),
+        (RecordDeleted, 0, 100, 1),
+        (LeaderDeleted, 0, 100, 1),
+    ];
+    always(
+        Plan::written(Shape::of(&USUAL, 3, "off"), &faults),
+        |outcome| outcome.promotions == 1,
+    );
+}
+
+#[test]
+fn members_that_all_return_under_new_names_elect_a_leader() {
+    let faults: Vec<_> = (0..3)
+        .flat_map(|n| [(PowerLoss, n, 0, 3_000), (Renamed, n, 100, 1_000)])
+        .collect();
+    always(
+        Plan::written(Shape::of(&USUAL, 3, "off"), &faults),
+        |outcome| !outcome.reached("operator-names-candidate"),
+    );
+}
+
+#[test]
+fn a_switchover_in_pause_is_refused_without_enough_voters() {
+    let faults = [
+        (Pause, 0, 0, 20_000),
+        (AgentCrash, 2, 1_000, 18_000),
+        (SwitchoverTo, 0, 2_000, 1),
+    ];
+    always(
+        Plan::written(Shape::of(&DEFAULTS, 3, "quorum"), &faults),
+        is_calm,
+    );
+}
+
+#[test]
+fn the_advice_of_explain_restores_writes() {
+    let cases: [(_, &[_]); 4] = [
+        (
+            "quorum",
+            &[(PowerLoss, 0, 0, 1_000), (PowerLoss, 1, 0, 1_000)],
+        ),
+        ("on", &[(Pause, 0, 0, 9_000), (PowerLoss, 0, 2_000, 1_000)]),
+        ("off", &[(PowerLoss, 0, 0, 1_000), (EtcdWiped, 0, 100, 1)]),
+        // The worst case of waiting for a leader that has returned.
+        ("off", &[(PowerLoss, 0, 0, 1_000), (NoSync, 1, 2_000, 1)]),
+    ];
+    for (sync, faults) in cases {
+        let mut plan = Plan::written(Shape::of(&DEFAULTS, 3, sync), faults);
+        (plan.conditions.stranded, plan.conditions.checkpoint) = (true, 240 * SEC);
+        always(plan, |outcome| outcome.reached("operator-follows-advice"));
+    }
+}
+
+#[test]
+fn a_leader_key_without_a_lease_does_not_outlast_its_deleted_record() {
+    let faults = [
+        (RecordDeleted, 0, 0, 1),
+        (PowerLoss, 0, 200, 150_000),
+        (RecordDeleted, 0, 4_000, 1),
+    ];
+    always(
+        Plan::written(Shape::of(&DEFAULTS, 3, "off"), &faults),
+        |run| run.pause < 90 * SEC,
+    );
+}
+
+#[test]
+fn a_promotion_by_hand_is_recognised_without_the_record() {
+    let faults = [
+        (RecordGarbled, 0, 0, 3_000),
+        (PromotedByHand, 1, 1_800, 1),
+        (PowerLoss, 0, 2_900, 800),
+    ];
+    always(
+        Plan::written(Shape::of(&DEFAULTS, 3, "quorum"), &faults),
+        |_| true,
+    );
+}
+
+#[test]
+fn a_short_outage_is_survived_while_a_lost_standby_is_being_removed() {
+    for at in [3_800, 4_200] {
+        let faults = [(PowerLoss, 2, 0, 40_000), (EtcdDown, 0, at, 12_000)];
+        always(
+            Plan::written(Shape::of(&DEFAULTS, 3, "quorum"), &faults),
+            is_calm,
+        );
+    }
+}
+
+#[test]
+fn a_leader_that_rebooted_in_an_outage_of_etcd_is_awaited() {
+    let faults = [
+        (PgCrash, 1, 0, 1),
+        (EtcdDown, 0, 3_000, 52_000),
+        (PowerLoss, 0, 9_000, 27_000),
+    ];
+    let mut plan = Plan::written(Shape::of(&USUAL, 2, "off"), &faults);
+    plan.conditions.checkpoint = 70 * SEC;
+    always(plan, |_| true);
+}
+
+#[test]
+fn a_restart_during_a_recovery_does_not_double_the_start_timeout() {
+    let mut plan = schedules::long_recovery();
+    plan.faults = Plan::written(
+        plan.shape.clone(),
+        &[(BackendKilled, 0, 0, 1), (Restart, 0, 700, 1)],
+    )
+    .faults;
+    always(plan, |run| run.pause < 9 * SEC);
+}

@@ -1,0 +1,110 @@
+//! Planned stops and crashes in a database whose checkpoint takes a minute. All times are simulated.
+
+use super::fixed::with_seeds;
+use sim::clock::SEC;
+use sim::faults::Kind::{self, *};
+use sim::run::presets::USUAL;
+use sim::run::{Outcome, Plan, Shape};
+
+const PLANNED: [Kind; 3] = [Switchover, Restart, Shutdown];
+
+/// Each run covers minutes, so there are few seeds.
+#[track_caller]
+fn always(plan: Plan, wanted: impl Fn(&Outcome) -> bool) {
+    with_seeds(3, plan, wanted);
+}
+
+fn large(nodes: usize, sync: &'static str, faults: &[(Kind, usize, u64, u64)]) -> Plan {
+    let mut plan = Plan::written(Shape::of(&USUAL, nodes, sync), faults);
+    plan.conditions.checkpoint = 60 * SEC;
+    plan
+}
+
+#[test]
+fn clients_do_not_wait_for_the_checkpoint_of_a_planned_stop() {
+    for kind in PLANNED {
+        let plan = large(3, "quorum", &[(kind, 0, 0, 120_000)]);
+        always(plan, |run| {
+            run.reached("primary-stopped") && run.pause < 4 * SEC
+        });
+    }
+}
+
+#[test]
+fn the_preparation_ends_if_clients_are_as_fast_as_the_disk() {
+    for kind in PLANNED {
+        let mut plan = large(3, "quorum", &[(kind, 0, 0, 200_000)]);
+        plan.conditions.saturated = true;
+        always(plan, |run| {
+            run.reached("primary-stopped") && run.count("long-checkpoint") <= 4
+        });
+    }
+}
+
+#[test]
+fn a_preparation_does_not_delay_a_failover() {
+    for kind in PLANNED {
+        for fault in [PowerLoss, PgCrash, BackendKilled] {
+            println!("{fault:?} during {kind:?}");
+            let plan = large(
+                3,
+                "quorum",
+                &[(kind, 0, 0, 40_000), (fault, 0, 20_000, 30_000)],
+            );
+            always(plan, |run| run.promotions == 1 && run.pause < 10 * SEC);
+        }
+    }
+}
+
+#[test]
+fn a_lost_synchronous_standby_is_replaced_during_a_preparation() {
+    for kind in PLANNED {
+        for standby in [1, 2] {
+            println!("{standby} during {kind:?}");
+            let plan = large(
+                4,
+                "on",
+                &[(kind, 0, 0, 120_000), (PowerLoss, standby, 10_000, 120_000)],
+            );
+            always(plan, |run| run.pause < 10 * SEC);
+        }
+    }
+}
+
+#[test]
+fn a_query_that_crashes_each_leader_causes_one_failover() {
+    for crash in [BackendKilled, PgCrash] {
+        let mut plan = large(
+            5,
+            "quorum",
+            &[0, 300_000, 700_000].map(|at| (crash, 0, at, 1)),
+        );
+        for fault in &mut plan.faults {
+            *fault = super::scenarios::on_primary(crash, fault.at, SEC);
+        }
+        always(plan, |run| {
+            run.promotions == 1 && run.count("primary-stopped") == 3
+        });
+    }
+}
+
+#[test]
+fn a_crash_is_recovered_in_place_if_a_failover_has_a_cost() {
+    for crash in [BackendKilled, PgCrash] {
+        for (nodes, sync) in [(3, "off"), (2, "on")] {
+            always(large(nodes, sync, &[(crash, 0, 0, 1)]), |run| {
+                run.promotions == 0
+            });
+        }
+    }
+}
+
+#[test]
+fn a_candidate_that_falls_behind_during_the_preparation_is_replaced() {
+    let faults = [
+        (Switchover, 0, 0, 1),
+        (ReplayLag, 1, 2_000, 200_000),
+        (BulkLoad, 0, 3_000, 1_000),
+    ];
+    always(large(3, "quorum", &faults), |run| run.promotions == 1);
+}

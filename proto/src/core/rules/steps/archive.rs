@@ -1,0 +1,59 @@
+//! The archive may hold WAL of the old primary that its successor lacks. A standby that replayed it would diverge, so
+//! `restore_command` is off from a change of leader until the standby has the history file of the new timeline.
+//!
+//! The worst case: a standby that cannot connect to the new primary uses the archive `ttl` later.
+
+use crate::core::judge::tenure::Lock;
+use crate::core::rules::context::Context;
+use crate::core::seen::RewindState;
+use crate::dcs::MemberRecord;
+
+/// Sets [`Context::archive_off`].
+pub fn take_note(cx: &mut Context) {
+    let leader = leader(cx);
+    let file = cx
+        .seen
+        .postgres
+        .history
+        .as_ref()
+        .filter(|(file, _)| !file.switches.is_empty());
+    let known = cx
+        .sample()
+        .and_then(|sample| sample.timeline)
+        .max(file.map(|(file, _)| file.timeline));
+    let lacks = leader.is_some_and(|leader| leader.is_primary() && leader.timeline > known);
+    let waited = cx.memory.stream.lacks_history(lacks, cx.seen.now);
+    let promotes =
+        leader.is_some_and(|leader| matches!(leader.role.as_deref(), Some("replica" | "promoted")));
+    cx.archive_off =
+        promotes || waited.is_some_and(|waited| waited < cx.settings.cluster.timing.ttl());
+}
+
+/// The leader, if we are its running standby, and can do without our archive. A start cannot.
+fn leader<'a>(cx: &Context<'a>) -> Option<&'a MemberRecord> {
+    let Lock::Other(leader) = &cx.lock else {
+        return None;
+    };
+    let sample = cx.open_sample().filter(|sample| sample.in_recovery)?;
+    let streams = cx.settings.cluster.standby_cluster.is_none() && !cx.settings.tags.nostream();
+    let diverged = matches!(
+        cx.memory.rejoin.state(),
+        RewindState::Need | RewindState::Failed
+    );
+    cx.member(leader)
+        .filter(|_| (sample.has_restore_command || is_off(cx)) && streams && !diverged)
+}
+
+/// Whether the configuration in force lacks `restore_command`.
+fn is_off(cx: &Context) -> bool {
+    cx.seen
+        .postgres
+        .conf
+        .as_ref()
+        .is_some_and(|conf| conf.archive_off)
+}
+
+/// Whether the configuration must be written again for that reason. A cut-off keeps the archive off anyway.
+pub fn must_change(cx: &Context) -> bool {
+    cx.seen.postgres.promised.is_none() && is_off(cx) != cx.archive_off
+}

@@ -1,0 +1,51 @@
+//! Requests in `/failover` expire. They have no timestamp, so each member measures their age on its own clock.
+
+use crate::core::judge::tenure::Lock;
+use crate::core::rules::context::Context;
+use crate::dcs::FailoverRecord;
+use std::time::Duration;
+
+/// A leader that has not seen etcd for this long cannot tell whether the caller still waits. The worst case: a request
+/// that was written just before etcd became reachable is refused, too.
+const UNSEEN_LIMIT: Duration = Duration::from_secs(15);
+
+/// How long a request waits for a candidate that cannot take the free lock, as a multiple of `ttl`. That covers the
+/// wait for a lease and the wait after a loss of etcd.
+const UNSERVED_TTLS: u32 = 4;
+
+/// The request that has expired, with the reason for its caller. Must be called in every decision.
+pub fn expired<'a>(cx: &mut Context<'a>) -> Option<(&'a FailoverRecord, String)> {
+    let read_at = *cx.memory.leader_request.read_at.get_or_insert(cx.seen.now);
+    let (view, now) = (cx.view().filter(|_| cx.seen.dcs.confirmed)?, cx.seen.now);
+    cx.memory.leader_request.read_at = Some(now);
+    let request = view
+        .failover
+        .as_ref()
+        .filter(|request| request.scheduled_at.is_none())?;
+    let age = now.since(cx.memory.leader_request.seen_since(request.modified, now));
+    let unseen = now.since(read_at);
+    let prepared =
+        request.is_switchover() && cx.memory.awaits_switchover() && cx.seen.job.is_none();
+    let why = match cx.lock {
+        // The rules for a crash know better whether a failover would lose commits.
+        Lock::Mine(_) if prepared && cx.is_closed() => {
+            String::from("the primary has failed during the preparation")
+        }
+        Lock::Mine(_) if prepared && cx.seen.wishes.shutdown => {
+            String::from("the leader's agent is shutting down")
+        }
+        Lock::Mine(_) | Lock::Inherited
+            if unseen >= UNSEEN_LIMIT && cx.open_sample().is_some() && !cx.is_stopping() =>
+        {
+            format!("the leader could not reach etcd for {} s", unseen.as_secs())
+        }
+        Lock::Free
+            if age.min(now.since(cx.memory.race.free_since()?))
+                >= cx.settings.cluster.timing.ttl() * UNSERVED_TTLS =>
+        {
+            format!("no member has taken over within {} s", age.as_secs())
+        }
+        _ => return None,
+    };
+    Some((request, format!("the request has expired, because {why}")))
+}

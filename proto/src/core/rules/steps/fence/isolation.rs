@@ -1,0 +1,127 @@
+//! Synchronous standbys replace a silent leader before its lease ends. So a leader that reaches neither etcd nor enough
+//! of them stops by that time (guarantee S2x). It follows their schedule: a last request when the silence has lasted
+//! for [`cut_offs::silence_limit`], and the stop if that request has no result either.
+//!
+//! The worst case: the standbys lack etcd as well, and the primary stops although its lease would have lasted until
+//! the network is back. It could acknowledge no synchronous commit meanwhile.
+
+use crate::core::judge::cut_offs;
+use crate::core::judge::standby_names::parse_names;
+use crate::core::judge::tenure::Tenure;
+use crate::core::rules::context::Context;
+use crate::core::rules::steps::peers::{self, Whom};
+use crate::core::seen::{Host, PeerAnswer, Task, TaskResult};
+use crate::dcs::ClusterView;
+use crate::ids::MemberName;
+use crate::time::MonoTime;
+use std::time::Duration;
+
+/// Whether the standbys may be taking over. Also sets when the health checks begin to fail.
+pub(super) fn may_be_replaced(cx: &mut Context, tenure: &Tenure) -> bool {
+    let (config, now) = (&cx.settings.cluster, cx.seen.now);
+    // With a profile the lease is extended less often than the standbys wait.
+    let (Some(view), Some(held), true) = (cx.view(), cx.seen.dcs.held, config.native.adaptive)
+    else {
+        return false;
+    };
+    // A renewal with a shorter lease may have been committed without a response.
+    let length = cx
+        .memory
+        .stalls
+        .lease_wanted
+        .map_or(held.length, |wanted| wanted.min(held.length));
+    let limit = cut_offs::silence_limit(
+        u64::try_from(length.as_millis()).unwrap_or(u64::MAX),
+        config,
+    );
+    let granted = cx
+        .outcome(Task::AskFailsafe)
+        .and_then(|outcome| match outcome.result {
+            TaskResult::Failsafe {
+                accepted: true,
+                sent_at,
+            } => Some(sent_at),
+            _ => None,
+        });
+    let contact = cx
+        .memory
+        .fencing
+        .had_contact(granted.unwrap_or_default().max(tenure.sent_at));
+    if cut_offs::not_applicable(view, cx.settings).is_some() {
+        return false;
+    }
+    if view.sync.standbys.is_empty() && !cx.sync_write_is_open() {
+        return false;
+    }
+    // If only etcd has confirmed the lease, a standby may have missed us for longer.
+    let unnoticed = if held.unvouched {
+        cut_offs::CHALLENGE_DELAY.min(limit / 4)
+    } else {
+        Duration::ZERO
+    };
+    cx.unchallenged_until = Some(contact + limit - unnoticed);
+    if now < contact + limit / 2 {
+        cx.wake(contact + limit / 2);
+        return false;
+    }
+    let (voters, needed) = voters(cx, view);
+    let reached = last_reached(cx, tenure, &voters, needed);
+    let due = cx.memory.fencing.had_contact(reached) + limit;
+    cx.unchallenged_until = Some(due - unnoticed);
+    cx.wake_in(peers::FIRST_RESULTS);
+    if now < due {
+        // No earlier request may delay the last one.
+        if now + peers::FIRST_RESULTS < due {
+            peers::once(cx, &voters, now - peers::FIRST_RESULTS);
+        }
+        cx.wake(due);
+        return false;
+    }
+    peers::once(cx, &voters, due).is_some() && !cx.memory.stalls.has_just_ended(now)
+}
+
+/// The last time at which fewer than `needed` of the voters were out of reach.
+fn last_reached(cx: &Context, tenure: &Tenure, voters: &Whom, needed: usize) -> MonoTime {
+    let is_ours = |answer: &&PeerAnswer| match &answer.status {
+        Some(status) => status.epoch <= tenure.epoch,
+        None => answer.host != Host::Silent,
+    };
+    let reached = |name| {
+        peers::received_from(cx, name, tenure.sent_at)
+            .filter(is_ours)
+            .map_or(tenure.sent_at, |answer| answer.asked_at)
+    };
+    let mut times: Vec<MonoTime> = voters.iter().map(reached).collect();
+    times.sort_unstable();
+    times
+        .get(needed.saturating_sub(1))
+        .copied()
+        .unwrap_or(cx.seen.now)
+}
+
+/// The standbys that could replace us, and how many of them that takes. If a write of `/sync` has had no response, any
+/// standby for which commits wait may suffice.
+fn voters(cx: &Context, view: &ClusterView) -> (Whom, usize) {
+    let in_doubt = cx.sync_write_is_open();
+    let named = cx
+        .seen
+        .postgres
+        .conf
+        .as_ref()
+        .filter(|_| in_doubt)
+        .and_then(|conf| parse_names(&conf.sync_names))
+        .unwrap_or_default();
+    let mut voters = peers::known(cx);
+    let is_named = |name: &MemberName| named.names.iter().any(|n| name.same_standby(n));
+    // Guarantee S3 makes every takeover involve one of those.
+    let only_named = voters.iter().any(is_named);
+    voters.retain(|name| is_named(name) || (!only_named && view.sync.lists(name)));
+    (
+        voters,
+        if in_doubt {
+            1
+        } else {
+            cut_offs::needed(view, &cx.settings.cluster)
+        },
+    )
+}

@@ -1,0 +1,85 @@
+//! Keeps the disk's copy of the cluster's state up to date. An etcd that has lost data never overwrites it.
+
+use super::{epochs, outdated};
+use crate::core::judge::{failsafe, tenure};
+use crate::core::rules::context::Context;
+use crate::core::seen::{DataDir, Remembered};
+use crate::dcs::{ClusterView, LeaseRecord};
+
+/// What the disk should remember, if it has something else.
+pub fn to_store(cx: &mut Context) -> Option<Box<Remembered>> {
+    let view = cx.view().filter(|_| cx.seen.dcs.confirmed)?;
+    let before = cx.remembered();
+    if before.is_some() && cx.memory.etcd.stored == Some(view.revision) {
+        return None;
+    }
+    let system = view.initialize.as_ref()?.system()?;
+    let postgres = &cx.seen.postgres;
+    // These jobs may replace the directory.
+    let is_replaced = cx
+        .seen
+        .job
+        .as_ref()
+        .is_some_and(|running| running.job.replaces_data());
+    if is_replaced
+        || postgres.data_dir != DataDir::Initialised
+        || postgres.control.as_ref()?.system_id != system
+        || outdated::is_outdated(cx)
+    {
+        return None;
+    }
+    let (me, stored) = (
+        &cx.settings.me,
+        view.failsafe.as_ref().map(|list| &list.members),
+    );
+    let listed = stored
+        .or(before.map(|known| &known.listed))
+        .cloned()
+        .unwrap_or_default();
+    let joining = failsafe::present(view)
+        .chain([(me, &cx.settings.api_url)])
+        .filter(|(name, url)| listed.get(*name) != Some(url));
+    let now = Remembered {
+        scope: cx.settings.scope.clone(),
+        system,
+        joining: joining
+            .map(|(name, url)| (name.clone(), url.clone()))
+            .collect(),
+        listed,
+        epoch: epochs::highest_epoch(cx).known().unwrap_or_default(),
+        timeline: view
+            .highest_timeline()
+            .max(before.and_then(|known| known.timeline)),
+        record: record(cx, view),
+        sync: view.sync.clone(),
+        writable: cx.settings.cluster.standby_cluster.is_none(),
+    };
+    let is_stored = before == Some(&now);
+    cx.memory.etcd.stored = is_stored.then_some(view.revision);
+    (!is_stored).then(|| Box::new(now))
+}
+
+/// Renewals and challenges cause no write to the disk.
+fn record(cx: &Context, view: &ClusterView) -> Option<LeaseRecord> {
+    let before = cx.remembered().and_then(|known| known.record.as_ref());
+    let Some(record) = view.record.as_ref().map(|entry| &entry.record) else {
+        let is_needed = view.leader.is_none() || outdated::lost_lease_ends(cx) > Some(cx.seen.now);
+        return before.filter(|_| is_needed).cloned();
+    };
+    let same = before.filter(|before| {
+        record.challenger.is_some() && (before.epoch, before.state) == (record.epoch, record.state)
+    });
+    tenure::is_native(view).then(|| LeaseRecord {
+        seq: 0,
+        ..same.unwrap_or(record).clone()
+    })
+}
+
+/// Whether the disk knows every member that has a key. The leader lists no other, because after a restart without etcd
+/// it would not ask that member for a grant (guarantee S20).
+pub fn has_all_members(cx: &Context, view: &ClusterView) -> bool {
+    cx.remembered().is_none_or(|known| {
+        failsafe::present(view)
+            .all(|(name, url)| *name == cx.settings.me || known.address(name) == Some(url))
+    })
+}

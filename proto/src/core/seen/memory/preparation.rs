@@ -1,0 +1,87 @@
+//! The work before a planned stop of the primary, during which clients are still served.
+
+use crate::dcs::PlannedChange;
+use crate::ids::MemberName;
+use crate::time::{MonoTime, human};
+use crate::wal::megabytes;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::time::Duration;
+
+/// The progress of a preparation. `Display` gives one line for an operator.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Preparation {
+    /// What the primary is to be stopped for.
+    pub change: PlannedChange,
+    /// The members that may lead afterwards. None for a restart.
+    pub successors: Vec<MemberName>,
+    /// When the preparation began.
+    pub since: MonoTime,
+    /// When a rule last asked for the stop.
+    pub wanted_at: MonoTime,
+    /// The checkpoints so far.
+    pub checkpoints: Checkpoints,
+    /// The successors' smallest replay backlog in bytes, and when it was seen, while there is one.
+    pub backlog: Option<(u64, MonoTime)>,
+    /// The successors' caches are being loaded; `None` before that was ordered.
+    pub prewarming: Option<bool>,
+    /// When the successors were ready, or were no longer awaited.
+    pub successors_ready: Option<MonoTime>,
+    /// When all work had ended.
+    pub ready_at: Option<MonoTime>,
+}
+
+/// The checkpoints of a preparation.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Checkpoints {
+    /// How many were ordered.
+    pub count: u32,
+    /// When the running one was ordered.
+    pub running_since: Option<MonoTime>,
+    /// The duration of the last one, if the next one follows it directly.
+    pub last: Option<Duration>,
+    /// The predicted duration of the shutdown checkpoint.
+    pub predicted: Option<Duration>,
+    /// Another checkpoint would gain too little.
+    pub suffice: bool,
+}
+
+impl Preparation {
+    /// A preparation that begins `now`.
+    pub fn new(change: PlannedChange, successors: Vec<MemberName>, now: MonoTime) -> Self {
+        Self {
+            change,
+            successors,
+            since: now,
+            wanted_at: now,
+            checkpoints: Checkpoints::default(),
+            backlog: None,
+            prewarming: None,
+            successors_ready: None,
+            ready_at: None,
+        }
+    }
+}
+
+impl fmt::Display for Preparation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Checkpoints {
+            count,
+            running_since,
+            predicted,
+            ..
+        } = self.checkpoints;
+        let parts = [
+            running_since.map(|_| format!("checkpoint {count}")),
+            self.backlog
+                .map(|(bytes, _)| format!("{} MB to replay", megabytes(bytes))),
+            (self.prewarming == Some(true)).then(|| String::from("prewarming")),
+            predicted.map(|time| format!("a stop would take {}", human(time))),
+        ];
+        let parts: Vec<String> = parts.into_iter().flatten().collect();
+        match parts.is_empty() {
+            true => f.write_str("waiting for a checkpoint"),
+            false => f.write_str(&parts.join(", ")),
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! What a member's disk remembers of the cluster, for a start without etcd and for an etcd that has lost data.
+
+use crate::dcs::{LeaseRecord, SyncRecord};
+use crate::ids::{Epoch, MemberName, SystemId};
+use crate::wal::Timeline;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The contents of the file `garden.cluster`. Other versions read and write the same format.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Remembered {
+    /// The name of the cluster. A backup may carry the file into another one.
+    pub scope: String,
+    /// PostgreSQL's system identifier.
+    pub system: SystemId,
+    /// The members in `/failsafe`, with their REST URLs.
+    pub listed: BTreeMap<MemberName, String>,
+    /// The members that have a key, and are not listed with that URL yet.
+    pub joining: BTreeMap<MemberName, String>,
+    /// The highest epoch.
+    pub epoch: Epoch,
+    /// The highest timeline that a leader has reserved.
+    pub timeline: Option<Timeline>,
+    /// `/record` without its counter of renewals, while it is the leader lock.
+    pub record: Option<LeaseRecord>,
+    /// `/sync`.
+    pub sync: SyncRecord,
+    /// Whether the cluster has a primary of its own, unlike a standby cluster.
+    pub writable: bool,
+}
+
+impl Remembered {
+    /// The REST URL of a member.
+    pub fn address(&self, name: &MemberName) -> Option<&String> {
+        self.joining.get(name).or_else(|| self.listed.get(name))
+    }
+}
