@@ -13,6 +13,7 @@ jobs:
         options:
           - models
           - schedules seeds
+          - guarantees
           - patroni
           - pages upgrades openapi dependencies
           - clusters --postgres 14

@@ -3,7 +3,7 @@
 # shellcheck disable=SC2154 # project and targets are set by the script that sources this file
 
 # shellcheck disable=SC2034 # for that script
-long_parts=(models schedules seeds clusters patroni pages upgrades containers openapi dependencies oldest-rust workflows)
+long_parts=(models schedules seeds clusters guarantees patroni pages upgrades containers openapi dependencies oldest-rust workflows)
 
 # The exit status of a part that cannot run on this machine.
 skipped=77
@@ -41,8 +41,10 @@ long_seeds() {
 
 # Also those of the second tier, since they have more rounds here.
 long_clusters() {
-    long_tests_of 'worlds clusters' 'binary(worlds) | (binary(clusters) - test(/^(random|patroni|pages|emergencies|upgrade)::/) - test(a_patroni_member))'
+    long_tests_of 'worlds clusters' 'binary(worlds) | (binary(clusters) - test(/^(random|guarantees|patroni|pages|emergencies|upgrade)::/) - test(a_patroni_member))'
 }
+
+long_guarantees() { long_tests_of clusters 'test(/^guarantees::/)'; }
 
 long_patroni() {
     patroni_binaries || return
