@@ -230,6 +230,17 @@ tests:
     eval_time: 11m
     exp_samples: []
 
+- name: a standby leader receives nothing
+  interval: 15s
+  input_series:
+  - {series: 'patroni_standby_leader{scope="demo",name="a"}', values: 1x80}
+  - {series: 'patroni_postgres_streaming{scope="demo",name="a"}', values: 1x4 0x75}
+  promql_expr_test:
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing",alertname="ReplicaNotStreaming"})
+    eval_time: 5m
+    exp_samples:
+    - {labels: '{alertname="ReplicaNotStreaming",name="a"}', value: 1}
+
 - name: the leader is held back, and renews its lease late
   interval: 15s
   input_series:

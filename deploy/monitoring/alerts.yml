@@ -82,7 +82,10 @@ groups:
       summary: "{{ $labels.scope }} runs in failsafe mode without etcd"
       runbook: docs/how-to/alerts.md#failsafemode
   - alert: ReplicaNotStreaming
-    expr: patroni_replica == 1 and patroni_postgres_streaming == 0
+    # A standby leader may follow an archive on purpose.
+    expr: >-
+      (patroni_replica == 1 or (patroni_standby_leader == 1 unless patroni_postgres_in_archive_recovery == 1))
+      and patroni_postgres_streaming == 0
     for: 2m
     labels: {severity: warning}
     annotations:

@@ -43,6 +43,8 @@ bootstrap:                          # read once, when the cluster is created; la
       - host replication replicator 10.0.0.0/24 scram-sha-256   # CHANGE
       - host all all 10.0.0.0/24 scram-sha-256                  # CHANGE
   initdb: [{encoding: UTF8}, {locale: C.UTF-8}, data-checksums]
+  # For a warm cache after a switchover; create both in your own databases, too. RHEL has them in postgresql15-contrib.
+  post_bootstrap: sh -c 'psql -X -c "CREATE EXTENSION pg_buffercache; CREATE EXTENSION pg_prewarm" "$0" || true'
 
 postgresql:
   listen: 0.0.0.0:5432

@@ -30,6 +30,9 @@ GRANT CREATE ON DATABASE :"database" TO supabase_auth_admin, supabase_storage_ad
 CREATE EXTENSION IF NOT EXISTS "uuid-ossp" SCHEMA extensions;
 CREATE EXTENSION IF NOT EXISTS pgcrypto SCHEMA extensions;
 CREATE EXTENSION IF NOT EXISTS pg_stat_statements SCHEMA extensions;
+-- With these two, the agent loads the leader's cache on its successor before a switchover.
+CREATE EXTENSION IF NOT EXISTS pg_buffercache SCHEMA extensions;
+CREATE EXTENSION IF NOT EXISTS pg_prewarm SCHEMA extensions;
 SELECT format('ALTER DATABASE %I SET search_path = "$user", public, extensions', datname) FROM pg_database d
     WHERE datname = current_database() AND NOT EXISTS (
         SELECT FROM pg_db_role_setting, unnest(setconfig) setting WHERE (setdatabase, setrole) = (d.oid, 0) AND setting LIKE 'search_path=%') \gexec
