@@ -80,3 +80,16 @@ pub(super) fn evict(
     }
     Ok(copied)
 }
+
+/// Removes the directory once `archive_mode` is no longer `on`. Copies stay unless the mode `is_off`, because the
+/// archive may still need them. Does blocking I/O.
+pub(super) fn retire(files: &Unarchived, is_off: bool) -> io::Result<()> {
+    if is_off || files.copied(&Ledger::default()).is_empty() {
+        return files.clear();
+    }
+    tracing::warn!(
+        "{} has WAL that the archive may lack: archive it by hand, and delete it",
+        files.copies.display()
+    );
+    Ok(())
+}

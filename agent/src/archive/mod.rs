@@ -197,13 +197,9 @@ impl Keeper {
             if mode != "on" {
                 self.ledger = Ledger::default();
                 let (files, is_off) = (self.files.clone(), mode == "off");
-                blocking(move || {
-if !is_off && !files.copied(&Ledger::default()).is_empty() {
-tracing::warn!("{} has WAL that the archive may lack: archive it by hand, and delete it", files.copies.display());
-return Ok(());
-}
-files.clear()
-}).await.ok()?;
+                blocking(move || copies::retire(&files, is_off))
+                    .await
+                    .ok()?;
             }
         }
         self.mode.as_ref()?.1
