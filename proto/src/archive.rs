@@ -148,7 +148,7 @@ impl Ledger {
         }
     }
 
-    /// Ties the tracked timelines to those of `history`. Returns the numbers that stood for other WAL, and begin anew.
+    /// Ties the tracked timelines to those of `history`. Returns the numbers that stood for other WAL; their records are reset.
     pub fn follow(&mut self, history: &TimelineHistory) -> Vec<Timeline> {
         let children = history
             .switches

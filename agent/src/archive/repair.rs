@@ -32,7 +32,7 @@ pub(super) struct Repair {
 }
 
 impl Repair {
-    /// Whether this is the first round on this timeline. The pauses then begin anew.
+    /// Whether this is the first round on this timeline. The pauses then start again.
     pub fn is_new(&mut self, timeline: Timeline) -> bool {
         let is_new = self.timeline != timeline;
         if is_new {

@@ -1,4 +1,4 @@
-//! Termination signals, and what systemd is told about the progress of a shutdown.
+//! Termination signals, and the reports to systemd on the progress of a shutdown.
 
 use super::Member;
 use crate::systemd;

@@ -123,12 +123,12 @@ async fn carry_out(
         tracing::warn!("{dropped}, because of the new request");
     }
     let timeout = timeout(shared, HandoverRequest::patience(config), waits);
-    let told = outcome_of(shared, request, view, timeout, written).await;
+    let outcome = outcome_of(shared, request, view, timeout, written).await;
     let Some(dropped) = dropped else {
-        return told;
+        return outcome;
     };
     let with_it = |reply: Reply| Reply::new(reply.code, format!("{}; {dropped}", reply.text));
-    told.map(with_it).map_err(with_it)
+    outcome.map(with_it).map_err(with_it)
 }
 
 async fn leader_responds(shared: &Shared, cluster: &Cluster, view: &ClusterView) -> bool {

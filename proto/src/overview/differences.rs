@@ -179,8 +179,8 @@ fn settings(now: &Profile, then: &Profile) -> Option<String> {
             .get(name)
             .filter(|new| new.value != old.value && !new.pending && !old.pending)?;
         let by_hand = old.altered || new.altered;
-        let is_told = name.starts_with("archive_") && now.archives && !then.archives;
-        if is_told || (!by_hand && SIZING.iter().any(|part| name.contains(part))) {
+        let is_reported = name.starts_with("archive_") && now.archives && !then.archives;
+        if is_reported || (!by_hand && SIZING.iter().any(|part| name.contains(part))) {
             return None;
         }
         altered |= by_hand;

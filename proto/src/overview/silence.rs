@@ -27,7 +27,7 @@ pub struct Silence {
     requested: bool,
     /// The leader's PostgreSQL is stopping or stopped.
     stops: bool,
-    told: bool,
+    logged: bool,
 }
 
 impl Silence {
@@ -91,10 +91,10 @@ impl Silence {
             self.stops = record.map_or(self.stops, |record| {
                 matches!(record.state.as_deref(), Some("stopping" | "stopped"))
             });
-            if is_over && !self.told {
+            if is_over && !self.logged {
                 lines.push(self.why(seen, view, &leader));
             }
-            self.told = is_over || (self.told && reason.rule() != "following");
+            self.logged = is_over || (self.logged && reason.rule() != "following");
             lines.extend(
                 next.filter(|_| !self.requested)
                     .and_then(|next| outranked(view, next, settings)),

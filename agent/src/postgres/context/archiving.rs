@@ -14,7 +14,7 @@ pub(crate) struct State {
     pub gap: Option<String>,
     /// The operator has accepted that gap, and the ledger does not say so yet.
     pub accepted: bool,
-    /// What the other members are told.
+    /// What this member reports to the others.
     pub report: Report,
 }
 

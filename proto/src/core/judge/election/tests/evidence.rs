@@ -15,7 +15,7 @@ fn a_tie_is_left_to_the_member_with_the_healthier_disk_or_less_to_replay() {
         s.view
             .members
             .get_mut(&MemberName::from("B"))
-            .expect("B")
+            .expect("B is a member")
             .record
             .trouble = Some(Trouble::DiskFull)
     });
