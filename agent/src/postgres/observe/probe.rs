@@ -342,8 +342,6 @@ impl ProbeState {
         }
         let client = connect::superuser(ctx).await?;
         ctx.kept.note(&client);
-        // With `log_statement = all`, the monitoring query would fill the log. Changes use other sessions.
-        let _ = client.batch_execute("SET log_statement = none; SET log_duration = off; SET log_min_duration_statement = -1").await;
         let session = monitor::Session::open(client).await?;
         let sample = self.ask_over(ctx, &session, postmaster).await?;
         self.session = Some(session);
