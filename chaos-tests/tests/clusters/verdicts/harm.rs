@@ -92,7 +92,8 @@ fn monitoring_does_not_fill_the_statement_log() {
         member.sql("SELECT 'the end'").await?;
         member.logs("the end").await?;
         let log = member.log_since(before);
-        ensure!(!log.contains("pg_is_in_recovery"), "{log}");
+        // Only the monitoring query calls this function.
+        ensure!(!log.contains("pg_postmaster_start_time"), "{log}");
         Ok(())
     });
 }
