@@ -6,7 +6,7 @@ use super::env::GardenVariables;
 use super::error::ConfigError;
 use super::known;
 use super::origins::Origins;
-use super::types::{AgentConfig, ControlConfig};
+use super::types::{AgentConfig, ControlConfig, Credentials};
 use super::value::truthy;
 use serde_json::{Map, Value};
 
@@ -108,6 +108,11 @@ impl LocalConfig {
     /// `postgresql` section.
     pub fn control(&self) -> Result<(ControlConfig, Vec<String>), ConfigError> {
         effective::control(self.doc(), &self.origins)
+    }
+
+    /// The login for PgBouncer's console, also from a file that is not a member's. Fails if a value is invalid.
+    pub fn pooler_authentication(&self) -> Result<Credentials, ConfigError> {
+        effective::pooler_authentication(self.doc(), &self.variables, &self.origins)
     }
 
     /// Replaces the configured DCS with the URL of `gardenctl -d`: `[scheme://][host][:port][/namespace]`. The schemes

@@ -45,6 +45,7 @@ mod order;
 mod overridden;
 mod patience;
 mod pause;
+mod poolers;
 mod progress;
 mod query;
 mod records;

@@ -8,7 +8,7 @@ use super::expired_keys;
 use garden_client::etcd::old_store::OldStore;
 use garden_client::etcd::{EtcdClient, EtcdError};
 use garden_client::http::{HttpClient, HttpError, HttpOptions, HttpResponse, sibling_url};
-use garden_config::{ConfigError, ControlConfig, Loader, Source, env};
+use garden_config::{ConfigError, ControlConfig, Loader, LocalConfig, Source, env};
 use hyper::Method;
 use nix::unistd::{AccessFlags, access};
 use proto::dcs::{Keyspace, MemberRecord};
@@ -51,9 +51,8 @@ const AGENT_FILES: [&str; 4] = [
 pub struct Session {
     config: ControlConfig,
     http: HttpClient,
-    notes: Vec<String>,
+    local: LocalConfig,
     own_agent: Option<String>,
-    configured: bool,
 }
 
 impl Session {
@@ -89,16 +88,20 @@ impl Session {
         let http = HttpClient::new(&HttpOptions::for_operator(&config.ctl))?;
         Ok(Self {
             http,
-            notes: local.notes().to_vec(),
             own_agent: own_agent(local.doc()),
-            configured: !local.doc().is_empty(),
+            local,
             config,
         })
     }
 
     /// Warnings about the configuration file. Only `doctor` shows them.
     pub fn notes(&self) -> &[String] {
-        &self.notes
+        self.local.notes()
+    }
+
+    /// The whole configuration file, with the environment applied.
+    pub fn local(&self) -> &LocalConfig {
+        &self.local
     }
 
     /// The configuration.
@@ -206,7 +209,7 @@ impl Session {
             return says(
                 "Can not find suitable configuration of distributed configuration store\n\
                  Available implementations: etcd3",
-                if self.configured {
+                if !self.local.doc().is_empty() {
                     "add section etcd3 with host or hosts to the configuration, or use -c FILE with another one"
                 } else {
                     "there is no configuration: use -c FILE or set PATRONICTL_CONFIG_FILE"

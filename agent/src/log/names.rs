@@ -23,6 +23,7 @@ const RENAMED: &[(&str, &str)] = &[
     ("garden_client.disk", "postgres.pgdata"),
     ("garden_client.etcd", "etcd"),
     ("garden_client.http", "http"),
+    ("garden_client.pooler", "pooler"),
     ("garden_client.postgres", "postgres.connect"),
     ("garden_client.tls", "tls"),
     ("garden_ctl", "ctl"),

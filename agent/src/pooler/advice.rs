@@ -1,8 +1,8 @@
 //! Finds pooler settings that would stall clients or prevent pausing them during a switchover, for `gardenctl doctor`.
 
-use super::console::{Console, State};
 use super::route;
 use crate::postgres::PgContext;
+use garden_client::pooler::{Console, State};
 use proto::config::Pooler;
 use tokio::task::JoinSet;
 
@@ -26,7 +26,9 @@ pub async fn findings(ctx: &PgContext) -> Option<Vec<String>> {
 }
 
 async fn of_console(ctx: &PgContext, pooler: &Pooler) -> Vec<String> {
-    let state = async { State::read(&Console::open(ctx, pooler).await?, pooler).await };
+    let config = ctx.config();
+    let login = &config.pooler_authentication;
+    let state = async { State::read(&Console::open(login, pooler).await?, pooler).await };
     let state = match state.await {
         Ok(state) => state,
         Err(err) => return vec![err.to_string()],
@@ -51,8 +53,7 @@ async fn of_console(ctx: &PgContext, pooler: &Pooler) -> Vec<String> {
     if state.setting("server_tls_sslmode") == "disable" && demands_tls(ctx).await == Some(true) {
         found.push(String::from("server_tls_sslmode is disable, but pg_hba.conf admits other hosts only with TLS; set it to verify-full"));
     }
-    let config = ctx.config();
-    let user = crate::postgres::connect::user_of(&config.pooler_authentication);
+    let user = crate::postgres::connect::user_of(login);
     let mut admins = state.setting("admin_users").split(',');
     if !admins.any(|admin| admin.trim() == user.as_str()) && state.setting("auth_type") != "any" {
         found.push(format!("{user} is not in admin_users, and cannot pause"));
@@ -62,7 +63,7 @@ async fn of_console(ctx: &PgContext, pooler: &Pooler) -> Vec<String> {
 
 async fn of_route(ctx: &PgContext, pooler: &Pooler) -> Option<String> {
     let address = pooler.probe.as_ref()?;
-    match route::probe(ctx, address).await {
+    match route(&ctx.config()).probe(address).await {
         Ok(true) => None,
         Ok(false) => Some(format!("the probe address {address} leads to a standby")),
         Err(err) => Some(format!(

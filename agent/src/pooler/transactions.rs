@@ -1,6 +1,5 @@
 //! Names the transactions that keep a `PAUSE` from completing.
 
-use super::console::{Console, ConsoleError};
 use crate::postgres::{PgContext, connect};
 use proto::config::Pooler;
 use std::time::Duration;
@@ -17,25 +16,18 @@ const OLDEST: &str = "\
         FROM pg_catalog.pg_stat_activity WHERE pid = ANY ($1)) AS sessions \
     WHERE age >= $2 ORDER BY age DESC LIMIT 3";
 
-/// Describes the oldest transactions of this pooler's databases that have been open for at least `age`. With an `age` of
-/// zero, the result is empty only if no server connection is in use.
+/// Describes the oldest transactions of these server processes that have been open for at least `age`. With an `age` of
+/// zero, the result is empty only if `pids` is.
 pub(super) async fn open(
     ctx: &PgContext,
-    console: &Console,
     pooler: &Pooler,
+    pids: &[i32],
     age: Duration,
-) -> Result<Vec<String>, ConsoleError> {
-    let servers = console.query("SHOW SERVERS").await?;
-    let pids: Vec<i32> = servers
-        .iter()
-        .filter(|server| server.get("state") == "active")
-        .filter(|server| pooler.databases.iter().any(|d| d == server.get("database")))
-        .filter_map(|server| server.get("remote_pid").parse().ok())
-        .collect();
+) -> Vec<String> {
     if pids.is_empty() {
-        return Ok(Vec::new());
+        return Vec::new();
     }
-    let described = timeout(LIMIT, describe(ctx, &pids, age)).await;
+    let described = timeout(LIMIT, describe(ctx, pids, age)).await;
     let mut found = described.ok().flatten().unwrap_or_default();
     if found.is_empty() && age.is_zero() {
         let console = &pooler.console;
@@ -45,7 +37,7 @@ pub(super) async fn open(
             pids.join(", ")
         ));
     }
-    Ok(found)
+    found
 }
 
 async fn describe(ctx: &PgContext, pids: &[i32], age: Duration) -> Option<Vec<String>> {

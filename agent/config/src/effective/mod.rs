@@ -22,7 +22,7 @@ pub use parameters::{CONTROLLED, RECOVERY, Rule, invalid_controlled};
 use super::env::GardenVariables;
 use super::error::ConfigError;
 use super::origins::Origins;
-use super::types::{AgentConfig, ControlConfig, EtcdConfig};
+use super::types::{AgentConfig, ControlConfig, Credentials, EtcdConfig};
 use super::value::python_text;
 use read::{Notes, Section};
 use serde_json::{Map, Value};
@@ -116,6 +116,17 @@ pub(super) fn control(
         database: section("postgresql")?.text("database")?,
     };
     Ok((config, notes.into_inner()))
+}
+
+/// Reads `garden.pooler_authentication` alone.
+pub(super) fn pooler_authentication(
+    local: &Map<String, Value>,
+    variables: &GardenVariables,
+    origins: &Origins,
+) -> Result<Credentials, ConfigError> {
+    let notes = Notes::default();
+    let section = Section::of(local, "garden", origins, &notes)?;
+    Ok(garden::build(&section, variables)?.1)
 }
 
 fn name(top: &Section<'_>) -> Result<String, ConfigError> {

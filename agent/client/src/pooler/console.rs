@@ -1,8 +1,7 @@
 //! A session with PgBouncer's admin console, which takes only simple queries.
 
-use crate::postgres::PgContext;
-use garden_client::postgres;
-use garden_client::postgres::ConnectError;
+use crate::postgres::{self, ConnectError};
+use garden_config::Credentials;
 use garden_guardian::note::chain;
 use proto::config::{Pooler, host_and_port};
 use std::collections::BTreeMap;
@@ -21,7 +20,7 @@ const LISTING_TRIES: u32 = 5;
 
 /// Why the console cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ConsoleError {
+pub enum ConsoleError {
     /// PgBouncer is down, or does not respond.
     #[error("the console is unreachable: {0}")]
     Unreachable(String),
@@ -43,23 +42,25 @@ fn failed(err: tokio_postgres::Error) -> ConsoleError {
 
 /// One row of a `SHOW` command, by column name. Versions of PgBouncer differ in their columns.
 #[derive(Debug)]
-pub(super) struct Row(BTreeMap<String, String>);
+struct Row(BTreeMap<String, String>);
 
 impl Row {
     /// The value; empty for NULL and for a missing column.
-    pub fn get(&self, column: &str) -> &str {
+    fn get(&self, column: &str) -> &str {
         self.0.get(column).map_or("", String::as_str)
     }
 }
 
-pub(super) struct Console(Client);
+/// An open session. Each request fails after 2 s without a response.
+#[derive(Debug)]
+pub struct Console(Client);
 
 impl Console {
-    pub async fn open(ctx: &PgContext, pooler: &Pooler) -> Result<Self, ConsoleError> {
+    /// Logs in to the console.
+    pub async fn open(login: &Credentials, pooler: &Pooler) -> Result<Self, ConsoleError> {
         let address = host_and_port(&pooler.console)
             .ok_or_else(|| ConsoleError::Unreachable("expected HOST:PORT".into()))?;
-        let config = ctx.config();
-        let login = postgres::plain(address, "pgbouncer", &config.pooler_authentication);
+        let login = postgres::plain(address, "pgbouncer", login);
         match timeout(LIMIT, login).await.map_err(|_| silent())? {
             Ok(client) => Ok(Self(client)),
             Err(ConnectError::Denied(_, why) | ConnectError::Other(why)) => Err(
@@ -69,7 +70,7 @@ impl Console {
         }
     }
 
-    pub async fn query(&self, command: &str) -> Result<Vec<Row>, ConsoleError> {
+    async fn query(&self, command: &str) -> Result<Vec<Row>, ConsoleError> {
         let messages = timeout(LIMIT, self.0.simple_query(command)).await;
         let messages = messages.map_err(|_| silent())?.map_err(failed)?;
         let rows = messages.iter().filter_map(|message| {
@@ -85,7 +86,11 @@ impl Console {
     }
 
     /// The sum of some columns of `SHOW POOLS` over the pools of these databases.
-    pub async fn count(&self, databases: &[String], columns: &[&str]) -> Result<u64, ConsoleError> {
+    pub(super) async fn count(
+        &self,
+        databases: &[String],
+        columns: &[&str],
+    ) -> Result<u64, ConsoleError> {
         let pools = self.query("SHOW POOLS").await?;
         let pools = pools
             .iter()
@@ -98,8 +103,19 @@ impl Console {
         Ok(counts.fold(0, u64::saturating_add))
     }
 
+    /// The pids of the server processes that serve a client of these databases.
+    pub async fn busy_servers(&self, databases: &[String]) -> Result<Vec<i32>, ConsoleError> {
+        let servers = self.query("SHOW SERVERS").await?;
+        let pids = servers
+            .iter()
+            .filter(|server| server.get("state") == "active")
+            .filter(|server| databases.iter().any(|name| name == server.get("database")))
+            .filter_map(|server| server.get("remote_pid").parse().ok());
+        Ok(pids.collect())
+    }
+
     /// Whether several processes may listen on this port. Each of them has its own pauses.
-    pub async fn shares_port(&self) -> Result<bool, ConsoleError> {
+    pub(super) async fn shares_port(&self) -> Result<bool, ConsoleError> {
         Ok(setting(&self.query("SHOW CONFIG").await?, "so_reuseport") == "1")
     }
 
@@ -122,7 +138,7 @@ impl Console {
 
     /// Runs `PAUSE`, and returns as soon as it is in force. PgBouncer responds only when all paused databases are
     /// drained, even those of other clusters, so a second session watches. Returns whether this session is still usable.
-    pub async fn pause(&self, database: &str, watcher: &Self) -> Result<bool, ConsoleError> {
+    pub(super) async fn pause(&self, database: &str, watcher: &Self) -> Result<bool, ConsoleError> {
         let command = format!("PAUSE {}", quoted(database));
         let is_paused = |row: &Row| row.get("name") == database && row.get("paused") == "1";
         let in_force = async {
@@ -141,7 +157,7 @@ impl Console {
     }
 
     /// Runs `RESUME`, and returns whether the database was paused.
-    pub async fn resume(&self, database: &str) -> Result<bool, ConsoleError> {
+    pub(super) async fn resume(&self, database: &str) -> Result<bool, ConsoleError> {
         self.apply("RESUME", database).await
     }
 
@@ -167,7 +183,8 @@ fn quoted(name: &str) -> String {
 }
 
 /// A PgBouncer's settings, databases and pools at one moment.
-pub(super) struct State {
+#[derive(Debug)]
+pub struct State {
     config: Vec<Row>,
     databases: Vec<Row>,
     pools: Vec<Row>,
@@ -176,6 +193,7 @@ pub(super) struct State {
 }
 
 impl State {
+    /// Reads the state of this pooler's databases.
     pub async fn read(console: &Console, pooler: &Pooler) -> Result<Self, ConsoleError> {
         let mut databases = console.query("SHOW DATABASES").await?;
         for name in &pooler.databases {
@@ -194,6 +212,17 @@ impl State {
     /// The value of a setting; empty if there is no such setting.
     pub fn setting(&self, name: &str) -> &str {
         setting(&self.config, name)
+    }
+
+    /// The pooler with only those databases that can be paused, and a sentence about each of the others.
+    pub fn pausable(&self, pooler: &Pooler) -> (Pooler, Vec<String>) {
+        let (mut usable, mut skipped) = (pooler.clone(), Vec::new());
+        usable.databases.retain(|name| {
+            let why = self.why_not(name);
+            skipped.extend(why.map(|why| format!("{}: database {name} {why}", pooler.console)));
+            why.is_none()
+        });
+        (usable, skipped)
     }
 
     /// Why this database must not be paused, as the end of a sentence.
