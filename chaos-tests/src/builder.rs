@@ -27,6 +27,7 @@ pub struct Builder {
     ports: Option<Ports>,
     settings: Settings,
     prefix: String,
+    names: &'static str,
     networks: Vec<Arc<File>>,
     etcd_networks: Vec<Arc<File>>,
     patroni: Vec<u16>,
@@ -45,6 +46,7 @@ impl Builder {
             ports: None,
             settings,
             prefix,
+            names: "node",
             networks: Vec::new(),
             etcd_networks: Vec::new(),
             patroni: Vec::new(),
@@ -74,6 +76,12 @@ impl Builder {
     /// Number of members.
     pub fn members(mut self, members: u16) -> Self {
         self.members = members;
+        self
+    }
+
+    /// What precedes the number in each member's name, instead of `node`.
+    pub fn names(mut self, names: &'static str) -> Self {
+        self.names = names;
         self
     }
 
@@ -208,7 +216,7 @@ impl Builder {
         binaries: &Binaries,
         user: Option<&User>,
     ) -> Result<Member> {
-        let name = format!("node{}", index + 1);
+        let name = format!("{}{}", self.names, index + 1);
         let dir = directory(dir, &name, user)?;
         let config = dir.join("patroni.yml");
         let software = match self.patroni.contains(&index) {
@@ -217,6 +225,7 @@ impl Builder {
         };
         let which = (index, self.etcds);
         let mut settings = self.settings.clone();
+        template::overlay(&mut settings.local, &serde_json::json!({ "name": name }));
         let mut device = None;
         if self.disks {
             let disk = directory(&dir, "disk", user)?;

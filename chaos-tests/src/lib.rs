@@ -58,6 +58,7 @@ pub mod post_mortem;
 pub mod process;
 pub mod report;
 pub mod session;
+pub mod sites;
 pub mod steps;
 pub mod store;
 pub mod systemd;

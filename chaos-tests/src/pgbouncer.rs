@@ -49,7 +49,14 @@ impl PgBouncer {
     /// # Errors
     /// As [`PgBouncer::start`].
     pub async fn start_with(cluster: &Cluster, index: u16, settings: &str) -> Result<Self> {
-        Self::launch(cluster, (index, index), DATABASE, settings).await
+        Self::launch(
+            cluster,
+            cluster.ports().writes,
+            (index, index),
+            DATABASE,
+            settings,
+        )
+        .await
     }
 
     /// Starts the first PgBouncer with a wildcard instead of a named database.
@@ -57,7 +64,7 @@ impl PgBouncer {
     /// # Errors
     /// As [`PgBouncer::start`].
     pub async fn with_wildcard(cluster: &Cluster) -> Result<Self> {
-        Self::launch(cluster, (0, 0), "*", RECOMMENDED).await
+        Self::launch(cluster, cluster.ports().writes, (0, 0), "*", RECOMMENDED).await
     }
 
     /// Starts the process with this number on the port of the first one, with `so_reuseport`.
@@ -66,7 +73,19 @@ impl PgBouncer {
     /// As [`PgBouncer::start`].
     pub async fn on_shared_port(cluster: &Cluster, index: u16) -> Result<Self> {
         let settings = format!("{RECOMMENDED}\nso_reuseport = 1");
-        Self::launch(cluster, (index, 0), DATABASE, &settings).await
+        Self::launch(
+            cluster,
+            cluster.ports().writes,
+            (index, 0),
+            DATABASE,
+            &settings,
+        )
+        .await
+    }
+
+    /// Starts the first PgBouncer in front of another HAProxy than the cluster's own.
+    pub(crate) async fn in_front_of(cluster: &Cluster, writes: u16) -> Result<Self> {
+        Self::launch(cluster, writes, (0, 0), DATABASE, RECOMMENDED).await
     }
 
     /// Runs a command on the admin console.
@@ -101,13 +120,13 @@ impl PgBouncer {
 
     async fn launch(
         cluster: &Cluster,
+        writes: u16,
         (index, port_index): (u16, u16),
         database: &str,
         settings: &str,
     ) -> Result<Self> {
         let program = Path::new(PROGRAM);
         ensure!(program.exists(), "no {PROGRAM}: install pgbouncer");
-        let writes = cluster.ports().writes;
         let port = writes + PORT_OFFSET + port_index;
         let dir = cluster.dir().join(format!("pgbouncer{}", index + 1));
         std::fs::create_dir(&dir).context("create PgBouncer's directory")?;

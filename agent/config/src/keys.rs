@@ -165,6 +165,7 @@ pub const KEYS: &[Key] = &[
     key("bootstrap.dcs.standby_cluster.restore_command", Text, "", "Command that fetches a WAL file from the other cluster's archive."),
     key("bootstrap.dcs.standby_cluster.archive_cleanup_command", Text, "", "Command that removes WAL files that are no longer needed."),
     key("bootstrap.dcs.standby_cluster.recovery_min_apply_delay", Amount, "", "How long to wait before changes are applied."),
+    key("bootstrap.dcs.site_switchover", Mapping, "", "The progress of gardenctl switchover-site, which writes and removes this key."),
     key("bootstrap.dcs.postgresql", SectionWithMethods, "", "The postgresql section for all members. A member's own file takes precedence."),
     key("bootstrap.dcs.postgresql.parameters", Mapping, "", "PostgreSQL parameters of all members; the only place for those that must be equal everywhere, such as max_connections."),
     key("bootstrap.dcs.postgresql.use_slots", Flag, "true", "Use replication slots for members."),

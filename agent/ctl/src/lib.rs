@@ -14,6 +14,7 @@
 //! | `select`, `member_actions` | `restart`, `reload`, `reinit`, `flush`: a request to each selected member |
 //! | `handover`, `pause` | `switchover`, `failover`, `pause`, `resume`: a request to one member |
 //! | `roll` | rolling restarts |
+//! | `sites`, `poolers` | `switchover-site`, and holding the clients during such a procedure |
 //! | `edit`, `forget`, `remove`, `copy_keys` | changes to the keys in etcd |
 //! | `query` | SQL |
 //! | `explain`, `doctor`, `timeline`, `lost` | diagnosis |
@@ -57,6 +58,7 @@ mod roll;
 mod select;
 mod session;
 mod show;
+mod sites;
 mod table;
 mod terminal;
 pub mod timeline;
@@ -208,6 +210,7 @@ async fn run(cli: Cli) -> CtlResult<()> {
         Command::Forget(args) => forget::forget(session, args).await,
         Command::Remove(args) => remove::remove(session, args).await,
         Command::CopyKeys(args) => copy_keys::copy_keys(session, args).await,
+        Command::SwitchoverSite(args) => sites::switchover(session, &cli.global, args).await,
         Command::DemoteCluster(args) => pause::demote(session, args).await,
         Command::PromoteCluster(args) => pause::promote(session, args).await,
         Command::Timeline(args) => timeline::timeline(session, args).await,

@@ -90,6 +90,7 @@ async fn read(
         if is_table(layout) {
             let notes = problems::notes(&cluster.facts());
             trouble.extend(notes.iter().map(ToString::to_string));
+            trouble.extend(super::sites::by_hand::notes(&cluster));
             trouble.extend(cluster.words.iter().filter_map(|(name, document)| {
                 let progress = proto::overview::progress::Progress::of(document.as_ref().ok()?)?;
                 Some(format!("{name}: {progress}"))

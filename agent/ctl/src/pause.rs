@@ -6,11 +6,13 @@ use super::console::{self, confirm};
 use super::error::{CtlError, CtlResult, chain, declined, says};
 use super::members;
 use super::session::{REQUEST_LIMIT, Session};
+use super::sites::by_hand;
 use super::{say, sayn};
 use crate::args::Resume;
 use hyper::Method;
 use proto::ids::{MemberName, Revision};
 use proto::rest::json::to_text;
+use proto::wal::Lsn;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -199,14 +201,13 @@ pub async fn demote(session: &Session, args: DemoteCluster) -> CtlResult<()> {
         noun: "demotion",
         target: "standby_leader",
         document: Value::Object(section),
+        after: None,
+        warning: None,
     };
-    change_cluster(
-        session,
-        args.cluster_name.as_deref(),
-        args.force.force,
-        change,
-    )
-    .await
+    let named = args.cluster_name.as_deref();
+    let before = change_cluster(session, named, args.force.force, change).await?;
+    by_hand::print_end(session, &before).await;
+    Ok(())
 }
 
 /// `promote-cluster`.
@@ -216,14 +217,15 @@ pub async fn promote(session: &Session, args: PromoteCluster) -> CtlResult<()> {
         noun: "promotion",
         target: "primary",
         document: Value::Null,
+        after: args.after.map(|end| (end, Duration::from_secs(args.timeout))),
+        warning: args.after.is_none().then_some(
+            "commits that this cluster has not received will be lost. For a planned move, use `gardenctl switchover-site` or --after",
+        ),
     };
-    change_cluster(
-        session,
-        args.cluster_name.as_deref(),
-        args.force.force,
-        change,
-    )
-    .await
+    let named = args.cluster_name.as_deref();
+    change_cluster(session, named, args.force.force, change)
+        .await
+        .map(drop)
 }
 
 /// A change between an independent cluster and a standby cluster.
@@ -233,20 +235,19 @@ struct Change {
     /// The role that the leader has afterwards.
     target: &'static str,
     document: Value,
+    /// The position that must be replayed first, and how long that may take.
+    after: Option<(Lsn, Duration)>,
+    warning: Option<&'static str>,
 }
 
+/// Makes the change, and returns the cluster as it was before.
 async fn change_cluster(
     session: &Session,
     named: Option<&str>,
     force: bool,
     change: Change,
-) -> CtlResult<()> {
-    let Change {
-        verb,
-        noun,
-        target,
-        document,
-    } = change;
+) -> CtlResult<Cluster> {
+    let (verb, noun, target) = (change.verb, change.noun, change.target);
     let cluster = session.cluster_or(named, Group { group: None }).await?;
     let scope = &cluster.scope;
     let Some((name, record)) = cluster.leader_member() else {
@@ -263,10 +264,14 @@ async fn change_cluster(
     }
     say!("Current cluster topology");
     sayn!("{}", members::table(&cluster));
+    change.warning.into_iter().for_each(console::note);
     if !force && !confirm(&format!("Are you sure you want to {verb} {scope} cluster?"))? {
         return declined(format!("Aborted cluster {noun}"));
     }
-    let body = to_text(&json!({"standby_cluster": document}));
+    if let Some((end, limit)) = change.after {
+        by_hand::await_replay(session, &cluster, end, limit).await?;
+    }
+    let body = to_text(&json!({"standby_cluster": change.document}));
     let failed = |why: String| {
         // The prefix appears twice, as in the message of `patronictl`.
         let text = format!("Failed to {verb} {scope} cluster");
@@ -299,7 +304,7 @@ async fn change_cluster(
     let mut now = cluster.read_again().await?;
     session.refresh(&mut now).await;
     sayn!("{}", members::table(&now));
-    Ok(())
+    Ok(cluster)
 }
 
 /// Shows the progress until the leader runs in the target role. There is no timeout, because a

@@ -5,6 +5,7 @@ mod costs;
 mod gaps;
 mod large;
 mod maintenance;
+pub mod sites;
 
 use crate::builder::Builder;
 use crate::cluster::Cluster;
@@ -26,6 +27,8 @@ pub enum Part {
     Maintenance,
     /// Write gaps of a large, busy database on cloud disks, and of the same steps without an agent. Needs root, cgroup v1 and 25 GB.
     Large,
+    /// Pauses and lost commits of `gardenctl switchover-site`, with the link cut in every second round.
+    Sites,
 }
 
 /// Everything that was measured.
@@ -63,13 +66,15 @@ pub async fn run(builder: Builder, parts: &[Part], rounds: usize, shrink: u64) -
             Part::Large => large::configure(builder.clone(), shrink),
             _ => builder.clone(),
         };
-        let cluster = start(builder, *part, figures.progress).await?;
+        let (progress, figures) = (figures.progress, &mut figures);
+        let cluster = start(builder.clone(), *part, progress);
         match part {
-            Part::Quorum => gaps::with_quorum(&cluster, rounds, &mut figures).await?,
-            Part::Asynchronous => gaps::asynchronous(&cluster, rounds, &mut figures).await?,
-            Part::Maintenance => maintenance::measure(&cluster, rounds, &mut figures).await?,
-            Part::Large => large::measure(&cluster, rounds, shrink, &mut figures).await?,
-            Part::Costs => costs::measure(&cluster, &mut figures).await?,
+            Part::Quorum => gaps::with_quorum(&cluster.await?, rounds, figures).await?,
+            Part::Asynchronous => gaps::asynchronous(&cluster.await?, rounds, figures).await?,
+            Part::Maintenance => maintenance::measure(&cluster.await?, rounds, figures).await?,
+            Part::Large => large::measure(&cluster.await?, rounds, shrink, figures).await?,
+            Part::Costs => costs::measure(&cluster.await?, figures).await?,
+            Part::Sites => sites::measure(builder, rounds, figures).await?,
         }
     }
     Ok(figures)
@@ -78,7 +83,7 @@ pub async fn run(builder: Builder, parts: &[Part], rounds: usize, shrink: u64) -
 async fn start(builder: Builder, part: Part, progress: Progress) -> Result<Cluster> {
     let builder = builder.configure(|settings| {
         settings.synchronous_mode = match part {
-            Part::Quorum | Part::Maintenance | Part::Large => json!("quorum"),
+            Part::Quorum | Part::Maintenance | Part::Large | Part::Sites => json!("quorum"),
             Part::Asynchronous | Part::Costs => Value::Bool(false),
         };
         if part == Part::Costs {

@@ -77,13 +77,11 @@ fn run(args: &Args) -> Result<()> {
         print_commits(&times);
         return Ok(());
     }
-    let one = |binaries, rounds| {
-        runtime.block_on(bench::run(
-            builder(binaries),
-            &args.parts,
-            rounds,
-            args.shrink,
-        ))
+    let one = |binaries: Binaries, rounds| {
+        let mut parts = args.parts.clone();
+        // Patroni has no such command.
+        parts.retain(|part| *part != Part::Sites || !binaries.is_patroni());
+        runtime.block_on(bench::run(builder(binaries), &parts, rounds, args.shrink))
     };
     let mut theirs = None;
     if let Some(patroni) = &args.patroni {

@@ -28,6 +28,7 @@ mod restore;
 mod routing;
 mod rows;
 mod secrets;
+mod sites;
 mod slots;
 mod slow_clients;
 mod slow_host;

@@ -334,6 +334,12 @@ pub struct DemoteCluster {
 pub struct PromoteCluster {
     /// Cluster. Default: scope in the configuration
     pub cluster_name: Option<String>,
+    /// Promote only after the WAL is replayed up to this position, which demote-cluster prints
+    #[arg(long, value_name = "LSN")]
+    pub after: Option<proto::wal::Lsn>,
+    /// How long to wait for that position
+    #[arg(long, value_name = "SECONDS", default_value_t = 30, requires = "after", value_parser = clap::value_parser!(u64).range(1..=3600))]
+    pub timeout: u64,
     #[command(flatten)]
     pub force: Force,
 }

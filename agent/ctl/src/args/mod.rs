@@ -2,9 +2,11 @@
 
 mod commands;
 mod maintenance;
+mod sites;
 
 pub use commands::*;
 pub use maintenance::*;
+pub use sites::*;
 
 use crate::manual::{Completion, Man};
 use clap::{Args, Parser, Subcommand, ValueEnum};
@@ -130,6 +132,11 @@ pub enum Command {
     /// Copy the keys of a paused cluster between the v2 and v3 stores of etcd
     #[command(after_help = "Example:\n  gardenctl copy-keys demo")]
     CopyKeys(CopyKeys),
+    /// Move the primary to the standby cluster in another site, without losing a commit
+    #[command(
+        after_help = "Example:\n  gardenctl switchover-site --to site-b.yml --host 10.1.0.1,10.1.0.2 --primary-slot-name site_a"
+    )]
+    SwitchoverSite(SwitchoverSite),
     /// Turn a cluster into a standby cluster of another one
     #[command(
         after_help = "Example:\n  gardenctl demote-cluster demo --host 192.0.2.10 --port 5432"

@@ -1,4 +1,4 @@
-//! Runs the operator's `--restart-command`.
+//! Runs the operator's shell commands, such as `--restart-command`.
 
 use crate::error::{CtlResult, says};
 use proto::ids::MemberName;
@@ -9,15 +9,22 @@ use tokio::process::Command;
 ///
 /// # Errors
 /// When the shell cannot be started, or exits with a status other than 0.
-pub async fn run(command: &str, member: &MemberName) -> CtlResult<()> {
-    // Flush first, to keep the output in order. A closed output is no reason to stop the roll.
+pub async fn shell(command: &str, member: &MemberName) -> Result<(), String> {
+    // Flush first, to keep the output in order. A closed output is no reason to stop.
     let _ = io::stdout().flush();
     let mut shell = Command::new("sh");
     shell.args(["-c", command, "sh", member.as_str()]);
-    let why = match shell.status().await {
-        Ok(status) if status.success() => return Ok(()),
-        Ok(status) => status.to_string(),
-        Err(err) => format!("sh could not be started: {err}"),
+    match shell.status().await {
+        Ok(status) if status.success() => Ok(()),
+        Ok(status) => Err(status.to_string()),
+        Err(err) => Err(format!("sh could not be started: {err}")),
+    }
+}
+
+/// Runs `--restart-command` for this member. Fails as [`shell`] does.
+pub async fn run(command: &str, member: &MemberName) -> CtlResult<()> {
+    let Err(why) = shell(command, member).await else {
+        return Ok(());
     };
     says(
         format!("the restart command for {member} has failed, so the roll stops: {why}"),

@@ -6,10 +6,10 @@
 //!
 //! Nothing is stored. The plan follows from what the members report, so the same command continues an interrupted roll.
 
-mod command;
+pub mod command;
 mod invalid;
 mod plan;
-mod steps;
+pub mod steps;
 mod successors;
 pub mod survey;
 mod wait;

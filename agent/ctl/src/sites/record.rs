@@ -1,0 +1,96 @@
+//! The record of an unfinished switchover, in the dynamic configuration of the site that had the primary.
+//!
+//! The record shares an etcd key with `standby_cluster`, so one compare-and-set changes both. Therefore two runs of the
+//! command can never both commit and go back.
+
+use crate::cluster::Cluster;
+use crate::contacts::Contacts;
+use crate::error::{CtlResult, says};
+use crate::poolers::Poolers;
+use proto::dcs::{Compare, Key, Op, Txn};
+use proto::wal::{Lsn, Timeline};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+/// The record's key in the dynamic configuration.
+pub const KEY: &str = "site_switchover";
+
+/// The key that makes a cluster a standby cluster.
+pub const STANDBY: &str = "standby_cluster";
+
+/// The direction of a switchover. It changes once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Stage {
+    /// Nothing is decided.
+    Begun,
+    /// The target has the source's WAL, which ends at this position, and may be promoted.
+    Committed(Lsn),
+    /// The source keeps the primary.
+    Cancelled,
+}
+
+/// What a repeated command cannot learn from the members.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Record {
+    /// Distinguishes this switchover from a later one.
+    pub id: String,
+    /// The direction.
+    pub stage: Stage,
+    /// The target's etcd cluster and key prefix.
+    pub target: String,
+    /// The source's members. A member whose key has expired may still have the last commits.
+    pub members: Contacts,
+    /// The timeline of the source's primary.
+    pub timeline: Timeline,
+    /// The highest timeline that the source had used or reserved.
+    pub highest_timeline: Option<Timeline>,
+    /// The databases that may be paused.
+    pub poolers: Poolers,
+}
+
+impl Record {
+    /// The record of this cluster. Fails if it is damaged.
+    pub fn of(cluster: &Cluster) -> CtlResult<Option<Self>> {
+        let stored = cluster.view.config.document().and_then(|doc| doc.get(KEY));
+        Option::deserialize(stored.unwrap_or(&Value::Null)).or_else(|err| {
+            says(
+                format!("{KEY} in the dynamic configuration cannot be read: {err}"),
+                "use the version of gardenctl that began the switchover, or remove the key with `gardenctl edit-config`",
+            )
+        })
+    }
+
+    /// The change that stores this record with another stage.
+    pub fn at(&self, stage: Stage) -> (&'static str, Value) {
+        (
+            KEY,
+            json!(Self {
+                stage,
+                ..self.clone()
+            }),
+        )
+    }
+}
+
+/// Replaces keys of the dynamic configuration; null removes a key.
+///
+/// # Errors
+/// When the configuration has changed since `cluster` was read, or the outcome is unknown.
+pub async fn write(cluster: &Cluster, changes: &[(&str, Value)]) -> CtlResult<()> {
+    let config = &cluster.view.config;
+    if let Some((mut document, modified)) = config.document().cloned().zip(config.modified()) {
+        for (key, value) in changes {
+            garden_config::merge::set(&mut document, &[key], value.clone());
+        }
+        let put = Op::put(Key::Config, Value::Object(document).to_string());
+        let txn = Txn::when(vec![Compare::Unchanged(Key::Config, modified)], vec![put]);
+        if cluster.commit(&txn).await? {
+            return Ok(());
+        }
+    }
+    says(
+        "the dynamic configuration was changed concurrently",
+        "run the command again",
+    )
+}

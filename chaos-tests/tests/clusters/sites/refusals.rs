@@ -1,0 +1,49 @@
+//! Obstacles end the command before the primary stops.
+
+use super::{ends, is_over, start};
+use anyhow::ensure;
+use chaos_tests::{cluster_test, session};
+use serde_json::json;
+
+#[test]
+fn each_obstacle_is_named_while_the_primary_keeps_running() {
+    cluster_test("site_refusals", async {
+        let sites = start().await?;
+        let swap = sites.settle().await?;
+        let postmaster = swap.primary.postmaster();
+        let own = swap.primary.config.display().to_string();
+        let unused = (sites.bouncer.port + 1).to_string();
+        for (options, text) in [
+            (["--to", &own], "neither site is a standby cluster"),
+            (["--primary-slot-name", "typo"], "no permanent slot typo"),
+            (["--port", &unused], "accepts no connection"),
+            (["--timeout", "100"], "query_wait_timeout"),
+        ] {
+            ends(swap.run(&options).await?, false, text)?;
+        }
+        swap.to.cluster.patch(json!({"pause": true})).await?;
+        ends(swap.run(&[]).await?, false, "the other site is paused")?;
+        swap.to.cluster.patch(json!({"pause": null})).await?;
+
+        let stuck = session::client(sites.bouncer.port).await?;
+        stuck.batch_execute("BEGIN; SELECT 1").await?;
+        ends(swap.run(&[]).await?, false, "transactions are still open")?;
+        stuck.batch_execute("COMMIT").await?;
+
+        sites.bouncer.command("PAUSE postgres").await?;
+        ends(swap.run(&["--dry-run"]).await?, true, "is paused already")?;
+        sites.bouncer.command("RESUME postgres").await?;
+
+        let rules = json!({"postgresql": {"pg_hba": ["local all all trust", "host all all 127.0.0.1/32 scram-sha-256"]}});
+        swap.standby_leader.reconfigure(&rules).await?;
+        swap.standby_leader
+            .sql_until("SELECT count(*) FROM pg_hba_file_rules", "2")
+            .await?;
+        ends(swap.run(&[]).await?, false, "refuses replication")?;
+        ensure!(
+            swap.primary.postmaster() == postmaster,
+            "the primary was restarted"
+        );
+        is_over(&sites, swap, false).await
+    });
+}
