@@ -212,10 +212,10 @@ patroni_release=4.1.5
 # patroni_binaries: the released Patroni, whose programs run against our clusters and beside ours.
 patroni_binaries() {
     local venv=$project/target/cache/patroni
-    if [ ! -x "$venv/bin/patronictl" ]; then
+    if [ ! -x "$venv/bin/patronictl" ] || ! "$venv/bin/python" -c 'import pysyncobj' 2>/dev/null; then
         python_venv "$venv" &&
             "$venv/bin/pip" --disable-pip-version-check --quiet install \
-                "patroni[etcd,etcd3]==$patroni_release" psycopg2-binary
+                "patroni[etcd,etcd3,raft]==$patroni_release" psycopg2-binary
     fi
     # shellcheck disable=SC2034 # for the scripts that source this file
     GARDEN_PATRONICTL_BIN=$venv/bin/patronictl

@@ -64,7 +64,7 @@ fn choose(top: &Section<'_>) -> Result<EtcdSection, ConfigError> {
         let why = match has_etcd {
             true => format!("Patroni would use it instead of {ours}; remove it"),
             false => String::from(
-                "only etcd is supported as the cluster's store: expected a section etcd3",
+                "only etcd is supported as the cluster's store: expected a section etcd3; see docs/how-to/move-to-etcd.md",
             ),
         };
         return Err(ConfigError::Unsupported {

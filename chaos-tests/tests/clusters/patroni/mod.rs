@@ -2,6 +2,7 @@
 
 mod migration;
 mod mixed;
+mod other_store;
 mod patroni_tools;
 mod same_file;
 mod side_by_side;
