@@ -211,12 +211,15 @@ impl Swap<'_> {
         options: &[&str],
         mut on_line: impl FnMut(&str, &mut Child) -> Result<()>,
     ) -> Result<(bool, String)> {
+        // A process that names a member's directory would be killed with that member.
+        let config = self.from.cluster.dir().join("member.yml");
+        std::fs::copy(&self.primary.config, &config)?;
         let mut child = Command::new(&self.from.cluster.binaries().ctl)
             .env_clear()
             .env("PATH", "/usr/bin:/bin")
             .env("HOME", self.from.cluster.dir().join("ctl"))
             .arg("-c")
-            .arg(&self.primary.config)
+            .arg(config)
             .args(["switchover-site", "--force", "--to"])
             .arg(self.to.cluster.dir().join("site.yml"))
             .args(self.to.address.split(' '))

@@ -9,6 +9,7 @@
 //! configurations of both sites, so the same command continues after an interruption, from any machine.
 
 pub mod by_hand;
+mod detour;
 mod plan;
 mod proof;
 mod record;
@@ -111,6 +112,12 @@ fn identity(site: Site<'_>) -> String {
     format!("{:x}/{prefix}", site.cluster.view.cluster_id)
 }
 
+/// The host and the port of the leader's PostgreSQL.
+fn leader_address(cluster: &Cluster) -> Option<(&str, u16)> {
+    let url = cluster.leader_member()?.1.conn_url.as_deref()?;
+    proto::config::host_and_port(url.split('/').nth(2)?)
+}
+
 fn role(cluster: &Cluster, site: &str) -> CtlResult<Role> {
     match (
         cluster.view.config.document(),
@@ -211,12 +218,15 @@ impl Run<'_> {
     }
 
     async fn finish(mut self) -> CtlResult<()> {
-        let mut paused = None;
+        let (mut paused, mut last, mut began) = (None, None, Instant::now());
         loop {
             let step = self.next()?;
-            say!("{step}");
+            if last.replace(step) != Some(step) {
+                say!("{step}");
+                began = Instant::now();
+            }
             paused = paused.or((step == Step::Demote).then(Instant::now));
-            match (step, self.carry_out(step).await) {
+            match (step, self.carry_out(step, began.elapsed()).await) {
                 // A commit with an unknown outcome also ends here. The record then shows the direction.
                 (Step::Demote | Step::Prove, Err(err)) => self.failure = Some(err),
                 (_, Err(err)) => return Err(err),
@@ -232,7 +242,7 @@ impl Run<'_> {
         }
     }
 
-    async fn carry_out(&mut self, step: Step) -> CtlResult<()> {
+    async fn carry_out(&mut self, step: Step, waited: Duration) -> CtlResult<()> {
         let (source, target, args) = (self.source(), self.target(), self.args);
         match (step, &self.record) {
             (Step::Follow, _) => steps::follow(source, target?).await,
@@ -242,13 +252,15 @@ impl Run<'_> {
             }
             (Step::Demote, Some(record)) => steps::demote(source, target?, args, record).await,
             (Step::Prove, Some(record)) => {
-                self.record = Some(steps::prove(source, target?, args, record).await?);
+                self.record = Some(steps::prove(source, target?, args, record, waited).await?);
                 Ok(())
             }
             (Step::Promote, Some(record)) => steps::promote(target?, record).await,
             (Step::Route, Some(record)) => steps::route(source, target?, args, record).await,
             (Step::Cancel, Some(record)) => steps::cancel(source, record).await,
-            (Step::Reopen, Some(record)) => steps::reopen(source, record).await,
+            (Step::Reopen, Some(record)) => {
+                steps::reopen(source, target.ok().filter(|_| !self.target_lost), record).await
+            }
         }
     }
 

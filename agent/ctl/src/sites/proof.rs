@@ -64,8 +64,8 @@ pub async fn has_replayed(site: Site<'_>, end: Lsn, timeline: Option<Timeline>) 
     Ok(highest)
 }
 
-/// The position at which the WAL of both sites ends, if no member of the source can write again.
-pub async fn of_switchover(source: Site<'_>, target: Site<'_>, record: &Record) -> Check<Lsn> {
+/// The end of the source's WAL, if none of its members can write again.
+pub async fn final_position(source: Site<'_>, record: &Record) -> Check<Lsn> {
     let mut members = record.members.clone();
     members.extend(source.read().await?.contacts());
     // The order matters. A member that has read the demotion begins no promotion, and an earlier promotion has reserved
@@ -83,8 +83,13 @@ pub async fn of_switchover(source: Site<'_>, target: Site<'_>, record: &Record) 
     if source.read().await?.view.highest_timeline() > record.highest_timeline {
         return Err(String::from(FAILED_OVER));
     }
+    Ok(end)
+}
+
+/// Checks that the target's WAL ends exactly where the source's does.
+pub async fn ends_at(target: Site<'_>, end: Lsn, record: &Record) -> Check<()> {
     match has_replayed(target, end, Some(record.timeline)).await? {
-        same if same == end => Ok(end),
+        same if same == end => Ok(()),
         more => Err(format!(
             "the other site has WAL up to {more}, but this site's ends at {end}"
         )),

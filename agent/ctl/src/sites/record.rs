@@ -10,7 +10,7 @@ use crate::poolers::Poolers;
 use proto::dcs::{Compare, Key, Op, Txn};
 use proto::wal::{Lsn, Timeline};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 /// The record's key in the dynamic configuration.
 pub const KEY: &str = "site_switchover";
@@ -47,6 +47,8 @@ pub struct Record {
     pub highest_timeline: Option<Timeline>,
     /// The databases that may be paused.
     pub poolers: Poolers,
+    /// The keys of the target's `standby_cluster` that must be restored when going back.
+    pub usual_upstream: Option<Map<String, Value>>,
 }
 
 impl Record {

@@ -2,7 +2,7 @@
 
 use super::record::{self, KEY, Record, STANDBY, Stage};
 use super::wait::{self, Site, number, text};
-use super::{identity, proof, survey};
+use super::{detour, identity, proof, survey};
 use crate::args::SwitchoverSite;
 use crate::error::{CtlResult, says};
 use crate::poolers::Poolers;
@@ -46,6 +46,7 @@ pub async fn prepare(
         timeline,
         highest_timeline: source.cluster.view.highest_timeline().max(Some(timeline)),
         poolers: poolers.clone(),
+        usual_upstream: None,
     };
     record::write(source.cluster, &[record.at(Stage::Begun)]).await?;
     Ok(record)
@@ -74,21 +75,35 @@ pub async fn demote(
     record::write(source.cluster, &[(STANDBY, section.into())]).await
 }
 
-/// Waits for the proof, and then **commits** the switchover. Returns the new record.
+/// Waits for the proof, and then **commits** the switchover. Returns the new record, which is still undecided if the
+/// target was sent on a detour instead. `waited` counts against `--timeout`.
 pub async fn prove(
     source: Site<'_>,
     target: Site<'_>,
     args: &SwitchoverSite,
     record: &Record,
+    waited: Duration,
 ) -> CtlResult<Record> {
-    let proof = async || proof::of_switchover(source, target, record).await;
-    let end = wait::until(Duration::from_secs(args.timeout), proof).await;
-    let end = end.or_else(|why| {
+    let proof = async || {
+        let end = proof::final_position(source, record).await?;
+        match proof::ends_at(target, end, record).await {
+            Ok(()) => Ok((end, None)),
+            Err(why) => Ok((
+                end,
+                Some(detour::needed(source, target, end).await.ok_or(why)?),
+            )),
+        }
+    };
+    let limit = Duration::from_secs(args.timeout).saturating_sub(waited);
+    let (end, detour) = wait::until(limit, proof).await.or_else(|why| {
         says(
             format!("after {} s, {why}", args.timeout),
             "run `gardenctl doctor` in both sites, and then this command again",
         )
     })?;
+    if let Some(direct) = detour {
+        return detour::begin(source, target, record, &direct).await;
+    }
     say!(
         "The WAL of both sites ends at {end} on timeline {}.",
         record.timeline
@@ -136,7 +151,8 @@ pub async fn route(
             "the poolers are still paused. Correct the cause, and run this command again",
         );
     }
-    release(source, record).await
+    record.poolers.resume(source.session).await?;
+    record::write(source.cluster, &[(KEY, Value::Null)]).await
 }
 
 /// Waits until the source's leader streams on the target's timeline, and prints the result.
@@ -173,7 +189,7 @@ pub async fn cancel(source: Site<'_>, record: &Record) -> CtlResult<()> {
 }
 
 /// Lets the clients continue on the source's primary.
-pub async fn reopen(source: Site<'_>, record: &Record) -> CtlResult<()> {
+pub async fn reopen(source: Site<'_>, target: Option<Site<'_>>, record: &Record) -> CtlResult<()> {
     let settled = async || {
         // A primary that has begun its demotion still stops.
         let (name, report) = source.leader("garden").await?;
@@ -185,12 +201,17 @@ pub async fn reopen(source: Site<'_>, record: &Record) -> CtlResult<()> {
     let primary = wait::until(ROLE_LIMIT, settled).await;
     let (primary, _) =
         primary.or_else(|why| says(format!("this site has no primary: {why}"), EXPLAIN))?;
-    release(source, record).await?;
-    say!("{primary} in this site is the primary.");
-    Ok(())
-}
-
-async fn release(source: Site<'_>, record: &Record) -> CtlResult<()> {
     record.poolers.resume(source.session).await?;
+    say!("{primary} in this site is the primary.");
+    match (&record.usual_upstream, target) {
+        (None, _) => {}
+        (Some(usual), Some(target)) => detour::point(target.cluster, usual).await?,
+        (Some(_), None) => {
+            return says(
+                "the switchover was cancelled, but standby_cluster in the other site still names one member and no slot",
+                "run the command with --back when the other site's etcd responds",
+            );
+        }
+    }
     record::write(source.cluster, &[(KEY, Value::Null)]).await
 }

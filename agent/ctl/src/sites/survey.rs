@@ -11,7 +11,7 @@ use crate::roll::survey::{refuse_obstacles, when_applied};
 use crate::say;
 use garden_client::postgres::session::{Session, SessionKind, connect};
 use garden_client::postgres::{Address, CONNECT_LIMIT};
-use proto::config::{PermanentSlot, SyncMode, host_and_port};
+use proto::config::{PermanentSlot, SyncMode};
 use proto::rest::profile::Slot;
 use proto::wal::{Lsn, Timeline};
 use std::time::Duration;
@@ -181,10 +181,7 @@ async fn refuse_unreachable(
     let member = member
         .map(|(config, _)| config.postgresql)
         .filter(|postgres| postgres.data_dir.exists());
-    let url = target
-        .leader_member()
-        .and_then(|(_, record)| record.conn_url.as_deref());
-    let leader = url.and_then(|url| host_and_port(url.split('/').nth(2)?));
+    let leader = super::leader_address(target);
     let Some((postgres, (host, port))) = member.zip(leader) else {
         say!(
             "This is not a member's host, so the replication login to the other site is not checked."

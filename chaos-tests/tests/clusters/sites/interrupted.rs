@@ -6,7 +6,7 @@ use chaos_tests::pgbench::Pgbench;
 use chaos_tests::sites::Swap;
 use chaos_tests::{Member, cluster_test};
 
-async fn kill_at(swap: Swap<'_>, options: &[&str], step: &str) -> Result<()> {
+pub async fn kill_at(swap: Swap<'_>, options: &[&str], step: &str) -> Result<()> {
     let run = swap.watch(options, |line, command| {
         if line.starts_with(step) {
             command.start_kill()?;

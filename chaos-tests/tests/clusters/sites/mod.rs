@@ -45,6 +45,36 @@ async fn loses_nothing(sites: &Sites, event: impl Future<Output = Result<()>>) -
     Ok(())
 }
 
+/// With archiving, a shutdown also begins a new segment.
+#[test]
+fn a_shutdown_that_outlasts_the_connections_of_haproxy_does_not_prevent_a_swap() {
+    cluster_test("site_archiver", async {
+        let builder = Builder::from_environment()?.configure(|settings| {
+            settings.dynamic = json!({"postgresql": {"parameters": {"archive_mode": "on", "archive_command": "true"}}});
+            settings.local = json!({"postgresql": {"before_stop": "sleep 3"}});
+        });
+        let sites = Sites::start(builder).await?;
+        let swap = sites.settle().await?;
+        let usual = swap.to.cluster.dynamic().await?;
+        interrupted::kill_at(swap, &[], "The other site was disconnected").await?;
+        ends(
+            swap.run(&["--back"]).await?,
+            true,
+            "in this site is the primary",
+        )?;
+        is_over(&sites, swap, false).await?;
+        ensure!(
+            swap.to.cluster.dynamic().await? == usual,
+            "the upstream was not restored"
+        );
+        loses_nothing(&sites, async {
+            ends(swap.run(&[]).await?, true, "now fetches it")?;
+            is_over(&sites, swap, true).await
+        })
+        .await
+    });
+}
+
 #[test]
 fn swaps_under_load_lose_nothing_when_the_link_is_cut_at_random() {
     cluster_test("site_swaps", async {
