@@ -12,10 +12,18 @@ jobs:
       matrix:
         options:
           - models
-          - schedules seeds
+          - schedules
+          - new-schedules
+          - properties random-faults
+          - fuzz-proto
+          - fuzz-agent
+          - procedures
+          - sites
           - guarantees
           - patroni
-          - pages upgrades openapi dependencies
+          - pages
+          - upgrades
+          - openapi dependencies oldest-rust
           - clusters --postgres 14
           - clusters --postgres 15
           - clusters --postgres 16
@@ -37,3 +45,27 @@ jobs:
           fetch-depth: 0
       - run: git config --global --add safe.directory "$PWD" && rustup component add clippy rustfmt
       - run: ./deploy/test --long ${{ matrix.options }}
+  containers:
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [stack-hosts, stack-services, stack-faults, stack-operations, packages, package-pages]
+    runs-on: ubuntu-24.04
+    container:
+      image: rust:1-bookworm
+      # The tests mount their own files and use published ports, so the Docker engine runs in this container.
+      options: --privileged --volume /var/lib/docker
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - run: git config --global --add safe.directory "$PWD" && apt-get update && apt-get install -y docker.io docker-compose
+      - run: |
+          dockerd >/tmp/dockerd.log 2>&1 &
+          timeout 60 sh -c 'until docker info; do sleep 1; done'
+          ./deploy/test --long ${{ matrix.part }}
+  workflows:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+      - run: go run github.com/rhysd/actionlint/cmd/actionlint@v1.7.7

@@ -3,7 +3,13 @@
 # shellcheck disable=SC2154 # project and targets are set by the script that sources this file
 
 # shellcheck disable=SC2034 # for that script
-long_parts=(models schedules seeds clusters guarantees patroni pages upgrades containers openapi dependencies oldest-rust workflows)
+declare -A long_groups=(
+    [seeds]='new-schedules properties fuzz-proto fuzz-agent random-faults'
+    [containers]='stack-hosts stack-services stack-faults stack-operations packages package-pages'
+)
+# shellcheck disable=SC2034,SC2206 # for that script; the groups are split on purpose
+long_parts=(models schedules ${long_groups[seeds]} clusters guarantees procedures sites patroni pages upgrades
+    ${long_groups[containers]} openapi dependencies oldest-rust workflows)
 
 # The exit status of a part that cannot run on this machine.
 skipped=77
@@ -32,24 +38,40 @@ long_models() { long_tests_of models 'all()'; }
 
 long_schedules() { long_tests_of simulated 'not test(new_seeds)' --success-output final; }
 
-# A failure prints the seed that repeats it.
-long_seeds() {
+# In the parts with new seeds, a failure prints the seed that repeats it.
+long_new_schedules() { long_tests_of simulated 'test(new_seeds)'; }
+
+long_properties() {
     export PROPTEST_RNG_SEED=$SRANDOM
     say "PROPTEST_RNG_SEED=$PROPTEST_RNG_SEED"
-    long_tests 'kind(lib) | test(new_seeds) | test(/^fuzz::/) | (binary(clusters) & test(/^random::/))'
+    GARDEN_LONG=1 cargo nextest run --profile long --run-ignored all "${targets[@]}" --filterset 'kind(lib)'
 }
+
+long_fuzz_proto() { long_tests_of offline 'test(/^fuzz::/) & test(of_proto)'; }
+
+long_fuzz_agent() { long_tests_of offline 'test(/^fuzz::/) - test(of_proto)'; }
+
+long_random_faults() { long_tests_of clusters 'test(/^random::/)'; }
 
 # Also those of the second tier, since they have more rounds here.
 long_clusters() {
-    long_tests_of 'worlds clusters' 'binary(worlds) | (binary(clusters) - test(/^(random|guarantees|patroni|pages|emergencies|upgrade)::/) - test(a_patroni_member))'
+    long_tests_of 'worlds clusters' 'binary(worlds) | (binary(clusters) - test(/^(random|guarantees|procedures|sites|patroni|pages|emergencies|upgrade)::|::patroni::/))'
 }
 
 long_guarantees() { long_tests_of clusters 'test(/^guarantees::/)'; }
 
+long_procedures() {
+    GARDEN_POSTGRES_18=$(postgres_binaries 18) || return
+    export GARDEN_POSTGRES_18
+    long_tests_of clusters 'test(/^procedures::/)'
+}
+
+long_sites() { long_tests_of clusters 'test(/^sites::/)'; }
+
 long_patroni() {
     patroni_binaries || return
     export GARDEN_PATRONI GARDEN_PATRONICTL_BIN
-    long_tests_of 'clusters drivers' 'test(/^(patroni|ctl_runs::query)::|a_patroni_member/)'
+    long_tests_of 'clusters drivers' 'test(/^(patroni|ctl_runs::query)::|::patroni::/)'
 }
 
 long_pages() {
@@ -74,19 +96,29 @@ long_upgrades() {
 
 release_programs() { cargo build --release --locked --workspace; }
 
-long_containers() {
+# in_containers COMMAND...: runs each command line as root, also after a failure.
+in_containers() {
     docker info >/dev/null 2>&1 || skip "there is no Docker engine" || return
-    local status=0
+    local status=0 line words
     release_programs || return
-    # This includes deploy/systemd/test.
-    as_root ./deploy/gardenos-prod/test || status=1
-    ./deploy/package --programs target/release || return
-    as_root ./deploy/packaging/test || status=1
-    as_root ./deploy/packaging/test-pages || status=1
-    as_root ./deploy/packaging/test-debian || status=1
-    as_root ./deploy/ansible/test || status=1
+    for line in "$@"; do
+        read -ra words <<<"$line"
+        as_root "${words[@]}" || status=1
+    done
     return "$status"
 }
+
+long_stack_hosts() { in_containers './deploy/gardenos-prod/test --part hosts'; }
+long_stack_services() { in_containers './deploy/gardenos-prod/test --part services'; }
+long_stack_faults() { in_containers './deploy/gardenos-prod/test --part faults'; }
+long_stack_operations() { in_containers './deploy/gardenos-prod/test --part operations'; }
+
+long_packages() {
+    in_containers && ./deploy/package --programs target/release &&
+        in_containers ./deploy/packaging/test{,-debian} ./deploy/ansible/test
+}
+
+long_package_pages() { in_containers ./deploy/packaging/test-{pages,procedures}; }
 
 long_openapi() { release_programs && ./deploy/lib/schemathesis.sh; }
 

@@ -18,75 +18,6 @@ fn postmasters(cluster: &Cluster) -> Result<Vec<i32>> {
         .context("every member has a postmaster")
 }
 
-#[test]
-fn an_election_in_etcd_changes_nothing() {
-    cluster_test("etcd_outage_short", async {
-        let cluster = Builder::from_environment()?.start().await?;
-        let before = cluster.settle(BOOTSTRAP_LIMIT).await?;
-        let pids = postmasters(&cluster)?;
-        let writer = Writer::through_haproxy(&cluster).await?;
-        let from = Instant::now();
-        Fault::FreezeEtcd.inject(&cluster)?;
-        tokio::time::sleep(SHORT_OUTAGE).await;
-        let view = cluster.haproxy().view().await?;
-        Fault::ThawEtcd.inject(&cluster)?;
-        let after = cluster
-            .steady(Duration::from_secs(12), SETTLE_LIMIT)
-            .await?;
-        println!(
-            "etcd frozen for {SHORT_OUTAGE:?}: write gap {:?}",
-            writer.ledger().gap(from, Instant::now())
-        );
-        ensure!(view.writes.len() == 1, "HAProxy kept the leader: it {view}");
-        ensure!(
-            after.leader == before.leader && after.timeline == before.timeline,
-            "{after:?}"
-        );
-        ensure!(
-            postmasters(&cluster)? == pids,
-            "no PostgreSQL was restarted"
-        );
-        let ledger = writer.stop().await;
-        let verdict = checker::check(&cluster, after.leader, &[ledger]).await?;
-        ensure!(verdict.clean(), "{verdict}");
-        Ok(())
-    });
-}
-
-#[test]
-fn without_failsafe_mode_a_long_outage_stops_writes_and_ends_with_a_leader() {
-    cluster_test("etcd_outage_long", async {
-        let cluster = Builder::from_environment()?
-            .quick()
-            .configure(|settings| settings.dynamic = json!({ "failsafe_mode": false }))
-            .start()
-            .await?;
-        cluster.settle(BOOTSTRAP_LIMIT).await?;
-        let writer = Writer::through_haproxy(&cluster).await?;
-        let from = Instant::now();
-        Fault::FreezeEtcd.inject(&cluster)?;
-        tokio::time::sleep(Duration::from_secs(26)).await;
-        let primaries = primaries(&cluster).await;
-        let (before, now) = (Instant::now() - Duration::from_secs(2), Instant::now());
-        let late = writer.ledger().acked_between(before, now);
-        Fault::ThawEtcd.inject(&cluster)?;
-        ensure!(primaries == 0, "without a lease nobody leads");
-        ensure!(late == 0, "without a leader nobody acknowledges");
-        let after = cluster.settle(SETTLE_LIMIT).await?;
-        writer.wait_ack_after(Instant::now(), SETTLE_LIMIT).await?;
-        let log = cluster.member(after.leader)?.log_since(0);
-        ensure!(log.contains("etcd answers again"), "{log}");
-        println!(
-            "etcd frozen for 26 s: write gap {:?}",
-            writer.ledger().gap(from, Instant::now())
-        );
-        let ledger = writer.stop().await;
-        let verdict = checker::check(&cluster, after.leader, &[ledger]).await?;
-        ensure!(verdict.clean(), "{verdict}");
-        Ok(())
-    });
-}
-
 async fn primaries(cluster: &Cluster) -> usize {
     let mut count = 0;
     for member in cluster.members() {
@@ -406,4 +337,78 @@ fn a_running_primary_soon_accepts_writes_after_etcd_is_replaced_by_an_empty_one(
         ensure!(verdict.clean(), "{verdict}");
         Ok(())
     });
+}
+
+/// `./deploy/test` runs these.
+mod quick {
+    use super::*;
+
+    #[test]
+    fn an_election_in_etcd_changes_nothing() {
+        cluster_test("etcd_outage_short", async {
+            let cluster = Builder::from_environment()?.start().await?;
+            let before = cluster.settle(BOOTSTRAP_LIMIT).await?;
+            let pids = postmasters(&cluster)?;
+            let writer = Writer::through_haproxy(&cluster).await?;
+            let from = Instant::now();
+            Fault::FreezeEtcd.inject(&cluster)?;
+            tokio::time::sleep(SHORT_OUTAGE).await;
+            let view = cluster.haproxy().view().await?;
+            Fault::ThawEtcd.inject(&cluster)?;
+            let after = cluster
+                .steady(Duration::from_secs(12), SETTLE_LIMIT)
+                .await?;
+            println!(
+                "etcd frozen for {SHORT_OUTAGE:?}: write gap {:?}",
+                writer.ledger().gap(from, Instant::now())
+            );
+            ensure!(view.writes.len() == 1, "HAProxy kept the leader: it {view}");
+            ensure!(
+                after.leader == before.leader && after.timeline == before.timeline,
+                "{after:?}"
+            );
+            ensure!(
+                postmasters(&cluster)? == pids,
+                "no PostgreSQL was restarted"
+            );
+            let ledger = writer.stop().await;
+            let verdict = checker::check(&cluster, after.leader, &[ledger]).await?;
+            ensure!(verdict.clean(), "{verdict}");
+            Ok(())
+        });
+    }
+
+    #[test]
+    fn without_failsafe_mode_a_long_outage_stops_writes_and_ends_with_a_leader() {
+        cluster_test("etcd_outage_long", async {
+            let cluster = Builder::from_environment()?
+                .quick()
+                .configure(|settings| settings.dynamic = json!({ "failsafe_mode": false }))
+                .start()
+                .await?;
+            cluster.settle(BOOTSTRAP_LIMIT).await?;
+            let writer = Writer::through_haproxy(&cluster).await?;
+            let from = Instant::now();
+            Fault::FreezeEtcd.inject(&cluster)?;
+            tokio::time::sleep(Duration::from_secs(26)).await;
+            let primaries = primaries(&cluster).await;
+            let (before, now) = (Instant::now() - Duration::from_secs(2), Instant::now());
+            let late = writer.ledger().acked_between(before, now);
+            Fault::ThawEtcd.inject(&cluster)?;
+            ensure!(primaries == 0, "without a lease nobody leads");
+            ensure!(late == 0, "without a leader nobody acknowledges");
+            let after = cluster.settle(SETTLE_LIMIT).await?;
+            writer.wait_ack_after(Instant::now(), SETTLE_LIMIT).await?;
+            let log = cluster.member(after.leader)?.log_since(0);
+            ensure!(log.contains("etcd answers again"), "{log}");
+            println!(
+                "etcd frozen for 26 s: write gap {:?}",
+                writer.ledger().gap(from, Instant::now())
+            );
+            let ledger = writer.stop().await;
+            let verdict = checker::check(&cluster, after.leader, &[ledger]).await?;
+            ensure!(verdict.clean(), "{verdict}");
+            Ok(())
+        });
+    }
 }

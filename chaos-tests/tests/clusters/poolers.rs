@@ -63,41 +63,6 @@ async fn restart_leader(cluster: &Cluster, more: &[&str]) -> Result<String> {
     Ok(cluster.ctl(&args).await?.1)
 }
 
-#[test]
-fn clients_see_no_error_in_switchovers_a_restart_and_a_stop_of_the_leader() {
-    cluster_test("held_clients", async {
-        let cluster = cluster(json!(null)).await?;
-        let one = PgBouncer::start(&cluster, 0).await?;
-        let two = PgBouncer::start(&cluster, 1).await?;
-        pgbouncer::register(&cluster, &[&one, &two]).await?;
-        let changes = async {
-            for _ in 0..2 {
-                let (printed, next) = switchover(&cluster, &[]).await?;
-                println!("{printed}");
-                ensure!(printed.contains("clients were held for"), "{printed}");
-                ensure!(!printed.contains("not covered"), "{printed}");
-                cluster.led_by(next).await?;
-            }
-            scheduled_switchover(&cluster).await?;
-            let printed = restart_leader(&cluster, &[]).await?;
-            ensure!(printed.contains("clients were held for"), "{printed}");
-            let leader = cluster.member(cluster.settle(SETTLE_LIMIT).await?.leader)?;
-            leader.signal_agent(Signal::SIGTERM)?;
-            let next = wait_for_another(&cluster, &leader.name).await?;
-            let hold = cluster.member(next)?.document("/garden").await?;
-            ensure!(hold["client_hold"]["change"] == "stop", "{hold}");
-            Ok(())
-        };
-        let first = Pgbench::new(&cluster, one.port).await?;
-        let second = Pgbench::new(&cluster, two.port).await?;
-        let (((), inner), outer) = first.during(second.during(changes)).await?;
-        println!("{inner:?} {outer:?}");
-        ensure!(inner.errors.is_empty(), "{inner:?}");
-        ensure!(outer.errors.is_empty(), "{outer:?}");
-        Ok(())
-    });
-}
-
 async fn wait_for_another(cluster: &Cluster, old: &str) -> Result<usize> {
     chaos_tests::wait::until("another primary", SETTLE_LIMIT, || async {
         for (index, member) in cluster.members().iter().enumerate() {
@@ -269,4 +234,44 @@ fn no_process_on_a_shared_port_stays_paused() {
         }
         Ok(())
     });
+}
+
+/// `./deploy/test` runs these.
+mod quick {
+    use super::*;
+
+    #[test]
+    fn clients_see_no_error_in_switchovers_a_restart_and_a_stop_of_the_leader() {
+        cluster_test("held_clients", async {
+            let cluster = cluster(json!(null)).await?;
+            let one = PgBouncer::start(&cluster, 0).await?;
+            let two = PgBouncer::start(&cluster, 1).await?;
+            pgbouncer::register(&cluster, &[&one, &two]).await?;
+            let changes = async {
+                for _ in 0..2 {
+                    let (printed, next) = switchover(&cluster, &[]).await?;
+                    println!("{printed}");
+                    ensure!(printed.contains("clients were held for"), "{printed}");
+                    ensure!(!printed.contains("not covered"), "{printed}");
+                    cluster.led_by(next).await?;
+                }
+                scheduled_switchover(&cluster).await?;
+                let printed = restart_leader(&cluster, &[]).await?;
+                ensure!(printed.contains("clients were held for"), "{printed}");
+                let leader = cluster.member(cluster.settle(SETTLE_LIMIT).await?.leader)?;
+                leader.signal_agent(Signal::SIGTERM)?;
+                let next = wait_for_another(&cluster, &leader.name).await?;
+                let hold = cluster.member(next)?.document("/garden").await?;
+                ensure!(hold["client_hold"]["change"] == "stop", "{hold}");
+                Ok(())
+            };
+            let first = Pgbench::new(&cluster, one.port).await?;
+            let second = Pgbench::new(&cluster, two.port).await?;
+            let (((), inner), outer) = first.during(second.during(changes)).await?;
+            println!("{inner:?} {outer:?}");
+            ensure!(inner.errors.is_empty(), "{inner:?}");
+            ensure!(outer.errors.is_empty(), "{outer:?}");
+            Ok(())
+        });
+    }
 }

@@ -126,46 +126,51 @@ async fn same_postmasters_answer(cluster: &chaos_tests::Cluster) -> Result<()> {
 /// A justified warning before the first standby has joined, and after the last one was stopped.
 const ALONE: &str = "there is no synchronous standby";
 
-/// People have alerts on warnings. This is a long test only because an overloaded machine is a reason to warn.
-#[test]
-fn planned_work_leaves_no_warning_in_the_log() {
-    cluster_test("no_warnings", async {
-        let cluster = Builder::from_environment()?
-            .quick()
-            .etcds(1)
-            .start()
-            .await?;
-        let mut now = cluster.settle(BOOTSTRAP_LIMIT).await?;
-        let first = cluster.member(now.leader)?.name.as_str();
-        let members = cluster.members();
-        let marks: Vec<usize> = members.iter().map(|member| member.log_bytes()).collect();
-        for command in [
-            &["switchover", "--force"][..],
-            &["reinit", "garden", first, "--force", "--wait"],
-            &["edit-config", "--pg", "work_mem=8MB", "--force"],
-            &["reload", "garden", "--force"],
-            // One at a time: two standbys that restart in the same moment leave the primary without a standby.
-            &["restart", "garden", "node1", "--force"],
-            &["restart", "garden", "node2", "--force"],
-            &["restart", "garden", "node3", "--force"],
-            &["pause", "--wait"],
-            &["resume", "--wait"],
-        ] {
-            let output = cluster.ctl_ok(command).await?;
-            ensure!(!output.to_lowercase().contains("failed"), "{output}");
-            now = cluster.settle(steps::SETTLE_LIMIT).await?;
-        }
-        for (member, mark) in members.iter().zip(marks) {
-            let log = said(member, mark).join("\n");
-            ensure!(!log.contains(ALONE), "{}:\n{log}", member.name);
-        }
-        for index in now.replicas.iter().chain([&now.leader]) {
-            cluster.member(*index)?.stop_agent()?;
-        }
-        let lines = members.iter().flat_map(|member| said(member, 0));
-        let lines = lines.filter(|line| !line.contains(ALONE));
-        let (quiet, loud): (Vec<_>, Vec<_>) = lines.partition(|line| line.contains(" INFO: "));
-        ensure!(!quiet.is_empty() && loud.is_empty(), "{}", loud.join("\n"));
-        Ok(())
-    });
+/// Only `./deploy/test --long` runs these.
+mod long {
+    use super::*;
+
+    /// People have alerts on warnings. This is a long test only because an overloaded machine is a reason to warn.
+    #[test]
+    fn planned_work_leaves_no_warning_in_the_log() {
+        cluster_test("no_warnings", async {
+            let cluster = Builder::from_environment()?
+                .quick()
+                .etcds(1)
+                .start()
+                .await?;
+            let mut now = cluster.settle(BOOTSTRAP_LIMIT).await?;
+            let first = cluster.member(now.leader)?.name.as_str();
+            let members = cluster.members();
+            let marks: Vec<usize> = members.iter().map(|member| member.log_bytes()).collect();
+            for command in [
+                &["switchover", "--force"][..],
+                &["reinit", "garden", first, "--force", "--wait"],
+                &["edit-config", "--pg", "work_mem=8MB", "--force"],
+                &["reload", "garden", "--force"],
+                // One at a time: two standbys that restart in the same moment leave the primary without a standby.
+                &["restart", "garden", "node1", "--force"],
+                &["restart", "garden", "node2", "--force"],
+                &["restart", "garden", "node3", "--force"],
+                &["pause", "--wait"],
+                &["resume", "--wait"],
+            ] {
+                let output = cluster.ctl_ok(command).await?;
+                ensure!(!output.to_lowercase().contains("failed"), "{output}");
+                now = cluster.settle(steps::SETTLE_LIMIT).await?;
+            }
+            for (member, mark) in members.iter().zip(marks) {
+                let log = said(member, mark).join("\n");
+                ensure!(!log.contains(ALONE), "{}:\n{log}", member.name);
+            }
+            for index in now.replicas.iter().chain([&now.leader]) {
+                cluster.member(*index)?.stop_agent()?;
+            }
+            let lines = members.iter().flat_map(|member| said(member, 0));
+            let lines = lines.filter(|line| !line.contains(ALONE));
+            let (quiet, loud): (Vec<_>, Vec<_>) = lines.partition(|line| line.contains(" INFO: "));
+            ensure!(!quiet.is_empty() && loud.is_empty(), "{}", loud.join("\n"));
+            Ok(())
+        });
+    }
 }

@@ -12,53 +12,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio_postgres::Client;
 
-#[test]
-fn the_vote_of_a_distant_member_counts() {
-    cluster_test("distant_voters", async {
-        let (ports, delay_ms) = (Ports::free_block()?, Arc::new(AtomicU64::new(0)));
-        let mut builder = Builder::from_environment()?.etcds(1).ports(ports);
-        for index in 0..3 {
-            let address = relay::start(ports.rest + index, delay_ms.clone()).await?;
-            builder = builder.node(index, json!({ "restapi": { "connect_address": address } }));
-        }
-        let builder = builder.configure(|settings| settings.synchronous_mode = json!("quorum"));
-        let cluster = builder.start().await?;
-        let before = cluster.settle(BOOTSTRAP_LIMIT).await?;
-        cluster
-            .key_until("sync", "two voters", |sync| sync["quorum"] == 1)
-            .await?;
-        // Three round trips of 170 ms: for TCP, TLS and the request.
-        delay_ms.store(510, Ordering::Relaxed);
-        cluster.member(before.leader)?.stop_agent()?;
-        cluster.settle(SETTLE_LIMIT).await.map(drop)
-    });
-}
-
-#[test]
-fn a_leader_that_is_lost_during_a_bulk_load_is_replaced() {
-    scene(3, quorum(), async |scene| {
-        scene.lists("node2,node3").await?;
-        let (open, leader) = (scene.block_writers().await?, scene.member(0)?);
-        scene.withhold_wal_from(1).await?;
-        scene.withhold_wal_from(2).await?;
-        let sent: u64 = leader
-            .sql("SELECT pg_current_wal_lsn() - '0/0'")
-            .await?
-            .parse()?;
-        open.batch_execute(
-            "CREATE TABLE bulk AS SELECT repeat('x', 1000) FROM generate_series(1, 5000)",
-        )
-        .await?;
-        let ahead = |status: &Value| status["optime"].as_u64() > Some(sent + (2 << 20));
-        scene
-            .cluster
-            .key_until("status", "a position beyond the lag limit", ahead)
-            .await?;
-        leader.lose()?;
-        scene.continues_without_loss().await
-    });
-}
-
 /// Both standbys have the same WAL, but a query keeps node2 from replaying the last 40 MB. That lasts as long as the
 /// returned sessions.
 async fn backlog_on_node2(scene: &Fixture) -> Result<[Client; 2]> {
@@ -86,28 +39,6 @@ async fn backlog_on_node2(scene: &Fixture) -> Result<[Client; 2]> {
 }
 
 #[test]
-fn a_switchover_prefers_the_standby_without_a_replay_backlog() {
-    scene(3, quorum(), async |scene| {
-        let _sessions = backlog_on_node2(&scene).await?;
-        let request = json!({ "leader": "node1" });
-        let switchover = scene.member(0)?.ask("POST", "/switchover", Some(&request));
-        tokio::try_join!(switchover, scene.is_successor("node3"))?;
-        scene.continues_without_loss().await
-    });
-}
-
-#[test]
-fn a_failover_prefers_the_standby_without_a_replay_backlog() {
-    scene(3, quorum(), async |scene| {
-        let sessions = backlog_on_node2(&scene).await?;
-        scene.member(0)?.lose()?;
-        scene.is_successor("node3").await?;
-        drop(sessions);
-        scene.continues_without_loss().await
-    });
-}
-
-#[test]
 fn a_failover_prefers_the_standby_with_a_healthy_disk() {
     disks::enter().expect("a mount namespace");
     let with_disks = |builder: Builder| Ok(builder.disks(true));
@@ -125,4 +56,78 @@ fn a_failover_prefers_the_standby_with_a_healthy_disk() {
         scene.is_successor("node3").await?;
         scene.continues_without_loss().await
     });
+}
+
+/// `./deploy/test` runs these.
+mod quick {
+    use super::*;
+
+    #[test]
+    fn the_vote_of_a_distant_member_counts() {
+        cluster_test("distant_voters", async {
+            let (ports, delay_ms) = (Ports::free_block()?, Arc::new(AtomicU64::new(0)));
+            let mut builder = Builder::from_environment()?.etcds(1).ports(ports);
+            for index in 0..3 {
+                let address = relay::start(ports.rest + index, delay_ms.clone()).await?;
+                builder = builder.node(index, json!({ "restapi": { "connect_address": address } }));
+            }
+            let builder = builder.configure(|settings| settings.synchronous_mode = json!("quorum"));
+            let cluster = builder.start().await?;
+            let before = cluster.settle(BOOTSTRAP_LIMIT).await?;
+            cluster
+                .key_until("sync", "two voters", |sync| sync["quorum"] == 1)
+                .await?;
+            // Three round trips of 170 ms: for TCP, TLS and the request.
+            delay_ms.store(510, Ordering::Relaxed);
+            cluster.member(before.leader)?.stop_agent()?;
+            cluster.settle(SETTLE_LIMIT).await.map(drop)
+        });
+    }
+
+    #[test]
+    fn a_leader_that_is_lost_during_a_bulk_load_is_replaced() {
+        scene(3, quorum(), async |scene| {
+            scene.lists("node2,node3").await?;
+            let (open, leader) = (scene.block_writers().await?, scene.member(0)?);
+            scene.withhold_wal_from(1).await?;
+            scene.withhold_wal_from(2).await?;
+            let sent: u64 = leader
+                .sql("SELECT pg_current_wal_lsn() - '0/0'")
+                .await?
+                .parse()?;
+            open.batch_execute(
+                "CREATE TABLE bulk AS SELECT repeat('x', 1000) FROM generate_series(1, 5000)",
+            )
+            .await?;
+            let ahead = |status: &Value| status["optime"].as_u64() > Some(sent + (2 << 20));
+            scene
+                .cluster
+                .key_until("status", "a position beyond the lag limit", ahead)
+                .await?;
+            leader.lose()?;
+            scene.continues_without_loss().await
+        });
+    }
+
+    #[test]
+    fn a_switchover_prefers_the_standby_without_a_replay_backlog() {
+        scene(3, quorum(), async |scene| {
+            let _sessions = backlog_on_node2(&scene).await?;
+            let request = json!({ "leader": "node1" });
+            let switchover = scene.member(0)?.ask("POST", "/switchover", Some(&request));
+            tokio::try_join!(switchover, scene.is_successor("node3"))?;
+            scene.continues_without_loss().await
+        });
+    }
+
+    #[test]
+    fn a_failover_prefers_the_standby_without_a_replay_backlog() {
+        scene(3, quorum(), async |scene| {
+            let sessions = backlog_on_node2(&scene).await?;
+            scene.member(0)?.lose()?;
+            scene.is_successor("node3").await?;
+            drop(sessions);
+            scene.continues_without_loss().await
+        });
+    }
 }

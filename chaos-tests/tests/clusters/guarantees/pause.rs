@@ -22,25 +22,6 @@ fn a_switchover_without_the_agent_of_a_voter_leaves_a_leader() {
 }
 
 #[test]
-fn resume_is_refused_while_the_agent_of_the_primary_is_down() {
-    scene(2, json!({}), async |scene| {
-        let (cluster, leader) = (&scene.cluster, scene.member(0)?);
-        cluster.ctl_ok(&["pause", "--wait"]).await?;
-        Fault::KillAgent(0).inject(cluster)?;
-        let (status, output) = cluster.ctl(&["resume"]).await?;
-        ensure!(!status.success(), "resume has succeeded: {output}");
-        ensure!(
-            cluster.dynamic().await?["pause"] == true,
-            "the pause has ended"
-        );
-        leader.start()?;
-        leader.check_until("/primary", 200).await?;
-        cluster.ctl_ok(&["resume", "--wait"]).await?;
-        scene.continues_without_loss().await
-    });
-}
-
-#[test]
 fn a_primary_that_vanished_in_pause_is_replaced_before_wal_receiver_timeout() {
     let dynamic = json!({ "postgresql": { "parameters": { "wal_receiver_timeout": "10min" } } });
     scene(2, dynamic, async |scene| {
@@ -50,4 +31,28 @@ fn a_primary_that_vanished_in_pause_is_replaced_before_wal_receiver_timeout() {
         scene.cluster.patch(json!({ "pause": null })).await?;
         scene.writes_on(&[1]).await
     });
+}
+
+/// `./deploy/test` runs these.
+mod quick {
+    use super::*;
+
+    #[test]
+    fn resume_is_refused_while_the_agent_of_the_primary_is_down() {
+        scene(2, json!({}), async |scene| {
+            let (cluster, leader) = (&scene.cluster, scene.member(0)?);
+            cluster.ctl_ok(&["pause", "--wait"]).await?;
+            Fault::KillAgent(0).inject(cluster)?;
+            let (status, output) = cluster.ctl(&["resume"]).await?;
+            ensure!(!status.success(), "resume has succeeded: {output}");
+            ensure!(
+                cluster.dynamic().await?["pause"] == true,
+                "the pause has ended"
+            );
+            leader.start()?;
+            leader.check_until("/primary", 200).await?;
+            cluster.ctl_ok(&["resume", "--wait"]).await?;
+            scene.continues_without_loss().await
+        });
+    }
 }

@@ -13,44 +13,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::time::sleep;
 
 #[test]
-fn an_etcd_that_is_restored_under_running_agents_loses_no_synchronous_commit() {
-    scene(3, json!({ "synchronous_mode": true }), async |scene| {
-        let cluster = &scene.cluster;
-        let (data, backup) = (
-            cluster.dir().join("etcd1/data"),
-            cluster.dir().join("backup"),
-        );
-        Fault::FreezeEtcd.inject(cluster)?;
-        let mut copy = std::process::Command::new("cp");
-        copy.arg("-a").arg(&data).arg(&backup);
-        process::tool(copy, "")?;
-        Fault::ThawEtcd.inject(cluster)?;
-
-        let new = scene.synchronous()?;
-        let candidate = &scene.member(new)?.name;
-        cluster
-            .ctl_ok(&["switchover", "--force", "--candidate", candidate])
-            .await?;
-        cluster.led_by(new).await?;
-        scene.network.cut(0, Cut::Members)?;
-        let third = json!(scene.member(3 - new)?.name);
-        let replaced = |sync: &Value| sync["sync_standby"] == third;
-        cluster
-            .key_until("sync", "the third member", replaced)
-            .await?;
-        scene.writes_on(&[new]).await?;
-
-        let etcd = cluster.etcds().first().context("etcd")?;
-        etcd.stop()?;
-        etcd.wipe(false)?;
-        std::fs::rename(&backup, &data)?;
-        cluster.start_etcd().await?;
-        sleep(BEYOND_TTL).await;
-        scene.finish().await
-    });
-}
-
-#[test]
 fn a_full_etcd_and_a_standby_that_stops_leave_the_primary_running() {
     scene(3, json!({}), async |scene| {
         let (etcd, text) = ([scene.cluster.ports().etcd], vec![b'x'; 1 << 20]);
@@ -95,4 +57,47 @@ fn a_lost_leader_is_replaced_while_etcd_responds_slowly() {
         Fault::LoseNode(before.leader).inject(&cluster)?;
         cluster.settle(SETTLE_LIMIT).await.map(drop)
     });
+}
+
+/// `./deploy/test` runs these.
+mod quick {
+    use super::*;
+
+    #[test]
+    fn an_etcd_that_is_restored_under_running_agents_loses_no_synchronous_commit() {
+        scene(3, json!({ "synchronous_mode": true }), async |scene| {
+            let cluster = &scene.cluster;
+            let (data, backup) = (
+                cluster.dir().join("etcd1/data"),
+                cluster.dir().join("backup"),
+            );
+            Fault::FreezeEtcd.inject(cluster)?;
+            let mut copy = std::process::Command::new("cp");
+            copy.arg("-a").arg(&data).arg(&backup);
+            process::tool(copy, "")?;
+            Fault::ThawEtcd.inject(cluster)?;
+
+            let new = scene.synchronous()?;
+            let candidate = &scene.member(new)?.name;
+            cluster
+                .ctl_ok(&["switchover", "--force", "--candidate", candidate])
+                .await?;
+            cluster.led_by(new).await?;
+            scene.network.cut(0, Cut::Members)?;
+            let third = json!(scene.member(3 - new)?.name);
+            let replaced = |sync: &Value| sync["sync_standby"] == third;
+            cluster
+                .key_until("sync", "the third member", replaced)
+                .await?;
+            scene.writes_on(&[new]).await?;
+
+            let etcd = cluster.etcds().first().context("etcd")?;
+            etcd.stop()?;
+            etcd.wipe(false)?;
+            std::fs::rename(&backup, &data)?;
+            cluster.start_etcd().await?;
+            sleep(BEYOND_TTL).await;
+            scene.finish().await
+        });
+    }
 }

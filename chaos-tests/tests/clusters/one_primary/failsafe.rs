@@ -22,19 +22,6 @@ async fn second_member_returns_and_leads(scene: Fixture) -> Result<()> {
 }
 
 #[test]
-fn a_member_list_whose_write_was_not_confirmed_leaves_one_primary() {
-    scene(2, json!({}), async |scene| {
-        let list = scene.cluster.key("failsafe").await?.unwrap_or_default();
-        ensure!(list.contains("node2"), "{list}");
-        leader_alone_and_cut_off(&scene).await?;
-        // As if etcd had committed node1's last write, and the response had been lost.
-        let etcd = [scene.cluster.ports().etcd];
-        etcd_api::put(&etcd, "/service/garden/failsafe", list.as_bytes()).await?;
-        second_member_returns_and_leads(scene).await
-    });
-}
-
-#[test]
 fn a_switchover_that_is_scheduled_for_later_leaves_one_primary() {
     scene(2, json!({}), async |scene| {
         let later = "2099-01-01T00:00:00+00:00";
@@ -44,15 +31,6 @@ fn a_switchover_that_is_scheduled_for_later_leaves_one_primary() {
             .ask("POST", "/switchover", Some(&request))
             .await?;
         ensure!(response.status == 202, "{response:?}");
-        leader_alone_and_cut_off(&scene).await?;
-        second_member_returns_and_leads(scene).await
-    });
-}
-
-#[test]
-fn a_patroni_member_that_returns_leaves_one_primary() {
-    let beside_patroni = |_| Released::find()?.beside_ours(&[1]);
-    scene_with(2, json!({}), beside_patroni, async |scene| {
         leader_alone_and_cut_off(&scene).await?;
         second_member_returns_and_leads(scene).await
     });
@@ -139,4 +117,36 @@ fn a_failover_in_pause_waits_for_the_failsafe_grant() {
             .await?;
         scene.finish().await
     });
+}
+
+/// `./deploy/test` runs these.
+mod quick {
+    use super::*;
+
+    #[test]
+    fn a_member_list_whose_write_was_not_confirmed_leaves_one_primary() {
+        scene(2, json!({}), async |scene| {
+            let list = scene.cluster.key("failsafe").await?.unwrap_or_default();
+            ensure!(list.contains("node2"), "{list}");
+            leader_alone_and_cut_off(&scene).await?;
+            // As if etcd had committed node1's last write, and the response had been lost.
+            let etcd = [scene.cluster.ports().etcd];
+            etcd_api::put(&etcd, "/service/garden/failsafe", list.as_bytes()).await?;
+            second_member_returns_and_leads(scene).await
+        });
+    }
+}
+
+/// These need the released Patroni.
+mod patroni {
+    use super::*;
+
+    #[test]
+    fn a_patroni_member_that_returns_leaves_one_primary() {
+        let beside_patroni = |_| Released::find()?.beside_ours(&[1]);
+        scene_with(2, json!({}), beside_patroni, async |scene| {
+            leader_alone_and_cut_off(&scene).await?;
+            second_member_returns_and_leads(scene).await
+        });
+    }
 }

@@ -39,29 +39,34 @@ fn a_forgotten_member_loses_its_slot_and_no_longer_stops_the_leader_without_etcd
     });
 }
 
-#[test]
-fn a_failover_in_pause_from_a_lost_leader_needs_the_override() {
-    scene(2, json!({}), async |scene| {
-        let cluster = &scene.cluster;
-        cluster.ctl_ok(&["pause", "--wait"]).await?;
-        Fault::LoseNode(0).inject(cluster)?;
-        let request = json!({ "candidate": "node2" });
-        let refusal = scene
-            .member(1)?
-            .ask("POST", "/failover", Some(&request))
-            .await?;
-        ensure!(
-            refusal.status == 412 && refusal.body.contains("may still take writes"),
-            "{refusal:?}"
-        );
-        let mut command = vec!["failover", "--candidate", "node2", "--force"];
-        let (status, said) = cluster.ctl(&command).await?;
-        ensure!(
-            !status.success() && said.contains("--old-primary-is-down"),
-            "{said}"
-        );
-        command.push("--old-primary-is-down");
-        cluster.ctl_ok(&command).await?;
-        scene.writes_on(&[1]).await
-    });
+/// `./deploy/test` runs these.
+mod quick {
+    use super::*;
+
+    #[test]
+    fn a_failover_in_pause_from_a_lost_leader_needs_the_override() {
+        scene(2, json!({}), async |scene| {
+            let cluster = &scene.cluster;
+            cluster.ctl_ok(&["pause", "--wait"]).await?;
+            Fault::LoseNode(0).inject(cluster)?;
+            let request = json!({ "candidate": "node2" });
+            let refusal = scene
+                .member(1)?
+                .ask("POST", "/failover", Some(&request))
+                .await?;
+            ensure!(
+                refusal.status == 412 && refusal.body.contains("may still take writes"),
+                "{refusal:?}"
+            );
+            let mut command = vec!["failover", "--candidate", "node2", "--force"];
+            let (status, said) = cluster.ctl(&command).await?;
+            ensure!(
+                !status.success() && said.contains("--old-primary-is-down"),
+                "{said}"
+            );
+            command.push("--old-primary-is-down");
+            cluster.ctl_ok(&command).await?;
+            scene.writes_on(&[1]).await
+        });
+    }
 }

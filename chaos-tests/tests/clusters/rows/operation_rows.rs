@@ -79,41 +79,6 @@ fn callbacks(notes: &Notes, member: &str) -> Result<Value> {
     Ok(Value::Object(all.into_iter().collect()))
 }
 
-#[test]
-fn operations_are_carried_out_as_they_were_asked_for() {
-    cluster_test("operation_rows", async {
-        let notes = Notes::new()?;
-        let mut builder = Builder::from_environment()?.quick().etcds(1);
-        for index in 0..3 {
-            let member = name(usize::from(index));
-            let own = json!({
-                "callbacks": callbacks(&notes, &member)?,
-                "pre_promote": notes.script(&format!("{member}.pre_promote"), "")?,
-                "before_stop": notes.script(&format!("{member}.before_stop"), "")?,
-            });
-            builder = builder.node(index, json!({"postgresql": own}));
-        }
-        let builder = builder.configure(|settings| {
-            settings.synchronous_mode = json!(false);
-            settings.dynamic = json!({"max_timelines_history": 2});
-            settings.local = json!({"bootstrap": {
-                "post_bootstrap": notes.script("post_bootstrap", "psql \"$1\" -c 'CREATE DATABASE made'")
-                    .unwrap_or_default(),
-            }});
-        });
-        let cluster = builder.start().await?;
-        let settled = cluster.settle(BOOTSTRAP_LIMIT).await?;
-        beginnings(&cluster, &settled, &notes).await?;
-        callbacks_of_a_restart(&cluster, &settled, &notes).await?;
-        scheduled_restarts(&cluster, &settled).await?;
-        parameters_in_order(&cluster, &settled).await?;
-        copied_from_the_leader(&cluster, &settled).await?;
-        let settled = scheduled_switchover(&cluster, &settled, &notes).await?;
-        let settled = pre_promote_may_refuse(&cluster, &settled, &notes).await?;
-        timelines_are_forgotten(&cluster, settled).await
-    });
-}
-
 async fn beginnings(cluster: &Cluster, settled: &Settled, notes: &Notes) -> Result<()> {
     let leader = name(settled.leader);
     ensure!(
@@ -483,4 +448,44 @@ async fn too_far_behind_to_lead(cluster: &Cluster, settled: &Settled) -> Result<
     let _ = nix::sys::signal::kill(receiver, Signal::SIGCONT);
     leader.start()?;
     behind.streams_from(leader.postgres_port).await
+}
+
+/// `./deploy/test` runs these.
+mod quick {
+    use super::*;
+
+    #[test]
+    fn operations_are_carried_out_as_they_were_asked_for() {
+        cluster_test("operation_rows", async {
+            let notes = Notes::new()?;
+            let mut builder = Builder::from_environment()?.quick().etcds(1);
+            for index in 0..3 {
+                let member = name(usize::from(index));
+                let own = json!({
+                    "callbacks": callbacks(&notes, &member)?,
+                    "pre_promote": notes.script(&format!("{member}.pre_promote"), "")?,
+                    "before_stop": notes.script(&format!("{member}.before_stop"), "")?,
+                });
+                builder = builder.node(index, json!({"postgresql": own}));
+            }
+            let builder = builder.configure(|settings| {
+            settings.synchronous_mode = json!(false);
+            settings.dynamic = json!({"max_timelines_history": 2});
+            settings.local = json!({"bootstrap": {
+                "post_bootstrap": notes.script("post_bootstrap", "psql \"$1\" -c 'CREATE DATABASE made'")
+                    .unwrap_or_default(),
+            }});
+        });
+            let cluster = builder.start().await?;
+            let settled = cluster.settle(BOOTSTRAP_LIMIT).await?;
+            beginnings(&cluster, &settled, &notes).await?;
+            callbacks_of_a_restart(&cluster, &settled, &notes).await?;
+            scheduled_restarts(&cluster, &settled).await?;
+            parameters_in_order(&cluster, &settled).await?;
+            copied_from_the_leader(&cluster, &settled).await?;
+            let settled = scheduled_switchover(&cluster, &settled, &notes).await?;
+            let settled = pre_promote_may_refuse(&cluster, &settled, &notes).await?;
+            timelines_are_forgotten(&cluster, settled).await
+        });
+    }
 }

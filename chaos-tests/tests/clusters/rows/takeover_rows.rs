@@ -14,20 +14,6 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::UnixDatagram;
 
-#[test]
-fn servers_and_data_directories_of_before_are_taken_over() {
-    cluster_test("takeover_rows", async {
-        let builder = Builder::from_environment()?.quick().etcds(1);
-        let builder = builder.configure(|settings| settings.synchronous_mode = json!(false));
-        let cluster = builder.prepare()?;
-        cluster.start_etcd().await?;
-        a_running_primary(&cluster).await?;
-        a_copy_that_was_made_by_hand(&cluster).await?;
-        somebody_elses_data(&cluster).await?;
-        systemd_is_told(cluster.member(1)?)
-    });
-}
-
 /// An agent with `Type=notify-reload` tells systemd when it is ready, when it reads its configuration again, and when
 /// it ends.
 fn systemd_is_told(member: &Member) -> Result<()> {
@@ -163,4 +149,23 @@ async fn somebody_elses_data(cluster: &Cluster) -> Result<()> {
     });
     ensure!(!joined, "it never joined");
     Ok(())
+}
+
+/// `./deploy/test` runs these.
+mod quick {
+    use super::*;
+
+    #[test]
+    fn servers_and_data_directories_of_before_are_taken_over() {
+        cluster_test("takeover_rows", async {
+            let builder = Builder::from_environment()?.quick().etcds(1);
+            let builder = builder.configure(|settings| settings.synchronous_mode = json!(false));
+            let cluster = builder.prepare()?;
+            cluster.start_etcd().await?;
+            a_running_primary(&cluster).await?;
+            a_copy_that_was_made_by_hand(&cluster).await?;
+            somebody_elses_data(&cluster).await?;
+            systemd_is_told(cluster.member(1)?)
+        });
+    }
 }
