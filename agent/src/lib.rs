@@ -33,6 +33,7 @@ pub mod fuzz_entry;
 pub mod hangup;
 pub mod journal;
 pub mod log;
+mod procedure;
 pub mod systemd;
 pub mod watchdog;
 

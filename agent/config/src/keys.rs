@@ -247,6 +247,8 @@ pub const KEYS: &[Key] = &[
     key("watchdog.safety_margin", Number(-1), "5", "The device resets the machine ttl minus this many seconds after the last ping; -1: after half of ttl. The reset precedes a failover only with garden.profile ttl."),
 
     key("garden", Section, "", "Settings of garden-agent that Patroni does not have."),
+    key("garden.restore_method", Text, "", "For `gardenctl restore`: a shell command that restores a backup from before `$TARGET_TIME` into `$DATA_DIR`.").env("GARDEN_RESTORE_METHOD"),
+    key("garden.new_archive", Text, "", "For `gardenctl upgrade`: a shell command that prepares the WAL archive for version `$PG_VERSION` in `$DATA_DIR`.").env("GARDEN_NEW_ARCHIVE"),
     key("garden.pooler_authentication", Section, "", "The login to the admin consoles of garden.poolers."),
 ];
 

@@ -20,6 +20,7 @@ pub mod forms;
 pub mod generate;
 pub mod keys;
 mod known;
+pub mod layout;
 mod local;
 pub mod merge;
 mod origins;
@@ -40,8 +41,8 @@ pub use origins::Source;
 pub use proto::config::GardenConfig;
 pub use source::Loader;
 pub use types::{
-    AgentConfig, BootstrapConfig, ConfRole, ControlConfig, Credentials, CtlConfig, CustomMethod,
-    EtcdConfig, EtcdSection, LogConfig, Overrides, PostgresConfig, ReplicaMethod, RestApiConfig,
-    ServerTls, VerifyClient, WatchdogConfig, WatchdogMode,
+    AgentConfig, BootstrapConfig, Commands, ConfRole, ControlConfig, Credentials, CtlConfig,
+    CustomMethod, EtcdConfig, EtcdSection, LogConfig, Overrides, PostgresConfig, ReplicaMethod,
+    RestApiConfig, ServerTls, VerifyClient, WatchdogConfig, WatchdogMode,
 };
 pub use value::percent_decode;

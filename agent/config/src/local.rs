@@ -5,6 +5,7 @@ use super::effective;
 use super::env::GardenVariables;
 use super::error::ConfigError;
 use super::known;
+use super::layout::{self, Amendment, Move};
 use super::origins::Origins;
 use super::types::{AgentConfig, ControlConfig, Credentials};
 use super::value::truthy;
@@ -25,6 +26,8 @@ pub struct LocalConfig {
     pub(super) odd_characters: Vec<String>,
     /// The warnings about passwords in the file that a variable overrides.
     pub(super) shadowed: Vec<String>,
+    outdated_paths: Vec<String>,
+    amendment: Option<Amendment>,
 }
 
 /// A wrapper whose `Debug` prints only the top-level keys, because the document contains passwords.
@@ -53,7 +56,40 @@ impl LocalConfig {
             changed_passwords: Vec::new(),
             odd_characters: Vec::new(),
             shadowed: Vec::new(),
+            outdated_paths: Vec::new(),
+            amendment: None,
         }
+    }
+
+    /// Applies what an upgrade or a restore has left beside the data directory; see [`layout`].
+    pub(super) fn amended(mut self) -> Result<Self, ConfigError> {
+        let Some(dir) = self.data_dir() else {
+            return Ok(self);
+        };
+        let moved: Option<Move> = layout::read(&dir, layout::MOVE_FILE)?;
+        for (key, from, to) in moved.iter().flat_map(Move::changes) {
+            let value = self
+                .doc
+                .0
+                .get_mut("postgresql")
+                .and_then(|section| section.get_mut(key));
+            let is_old = |path: &str| self.origins.resolve(path) == from;
+            if let Some(value) = value.filter(|value| value.as_str().is_some_and(is_old)) {
+                *value = to.to_string_lossy().into();
+                self.outdated_paths.push(format!(
+                    "set postgresql.{key} to {}, which `gardenctl upgrade` has put in force",
+                    to.display()
+                ));
+            }
+        }
+        self.notes.extend(self.outdated_paths.iter().cloned());
+        self.amendment = layout::read(&self.data_dir().unwrap_or(dir), layout::PROCEDURE_FILE)?;
+        Ok(self)
+    }
+
+    /// One sentence for each configured path that an upgrade has replaced.
+    pub fn outdated_paths(&self) -> &[String] {
+        &self.outdated_paths
     }
 
     /// The merged document as written. It holds passwords.
@@ -88,6 +124,9 @@ impl LocalConfig {
                     None => error,
                 },
             )?;
+        if let Some(amendment) = &self.amendment {
+            amendment.apply(&mut config);
+        }
         let own = self.notes.iter().chain(&warnings).cloned().collect();
         if let Some(bootstrap) = &mut config.bootstrap {
             let problems = self.changed_passwords.iter().cloned();

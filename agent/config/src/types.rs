@@ -34,6 +34,8 @@ pub struct AgentConfig {
     pub garden: GardenConfig,
     /// `garden.pooler_authentication`: the login to the consoles of the poolers. It is never read from etcd.
     pub pooler_authentication: Credentials,
+    /// The commands for upgrades and restores. They are never read from etcd.
+    pub commands: Commands,
     /// The bootstrap settings. With `None`, this member never initializes a cluster.
     pub bootstrap: Option<BootstrapConfig>,
     /// PostgreSQL.
@@ -394,4 +396,13 @@ pub struct Overrides {
     pub local: Vec<String>,
     /// The keys in `local` that have a different value in the dynamic configuration.
     pub differing: Vec<String>,
+}
+
+/// The shell commands in the local `garden` section. They may contain passwords.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Commands {
+    /// `garden.restore_method`.
+    pub restore_method: Option<Secret>,
+    /// `garden.new_archive`.
+    pub new_archive: Option<Secret>,
 }

@@ -59,10 +59,7 @@ pub async fn adopt_upgrade(session: &Session, args: AdoptUpgrade) -> CtlResult<(
         Compare::Absent(Key::Leader),
         Compare::Value(Key::Initialize, old.to_string()),
     ];
-    let mut then = vec![Op::put(Key::Initialize, new.to_string())];
-    then.extend(OUTDATED.map(Op::Delete));
-    let members = cluster.view.members.keys().cloned();
-    then.extend(members.map(Key::Member).map(Op::Delete));
+    let then = new_identity(&cluster.view, new);
     if !cluster.commit(&Txn::when(when, then)).await? {
         return says(
             "the cluster has changed in the meantime; nothing was changed",
@@ -73,6 +70,20 @@ pub async fn adopt_upgrade(session: &Session, args: AdoptUpgrade) -> CtlResult<(
         "Cluster {scope} has the system identifier {new} now, instead of {old}. Start the agent of {leader} first."
     );
     Ok(())
+}
+
+/// The writes that give a stopped cluster this identifier, and delete what describes its previous data.
+pub fn new_identity(view: &ClusterView, system: SystemId) -> Vec<Op> {
+    let mut writes = vec![Op::put(Key::Initialize, system.to_string())];
+    writes.extend(OUTDATED.map(Op::Delete));
+    writes.extend(
+        view.members
+            .keys()
+            .cloned()
+            .map(Key::Member)
+            .map(Op::Delete),
+    );
+    writes
 }
 
 /// The system identifier and the leader's lease record (`/record` in etcd) of a cluster that was

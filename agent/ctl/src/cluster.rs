@@ -5,7 +5,7 @@ use super::contacts::Contacts;
 use super::error::{CtlError, CtlResult};
 use garden_client::etcd::EtcdClient;
 use garden_config::dynamic;
-use proto::config::ClusterConfig;
+use proto::config::{ClusterConfig, Tags};
 use proto::dcs::txn::TxnOutcome;
 use proto::dcs::{ClusterView, MemberRecord, Snapshot, Txn};
 use proto::ids::MemberName;
@@ -202,4 +202,10 @@ impl Cluster {
             Role::Any => self.members().collect(),
         }
     }
+}
+
+/// Whether the leader can choose this standby as a synchronous one.
+pub fn can_be_synchronous(record: &MemberRecord) -> bool {
+    let tags = Tags(record.tags.clone());
+    !tags.nosync() && !tags.nostream() && tags.replicatefrom().is_none()
 }

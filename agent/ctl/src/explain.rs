@@ -51,6 +51,13 @@ pub async fn explain(session: &Session, args: Explain) -> CtlResult<()> {
             }
         }
     }
+    if let Some((text, parked)) = super::procedure::unfinished(&cluster) {
+        print(&format!("{text}."), 0);
+        // A failover cannot start a parked member.
+        if parked && cluster.leader().is_none() {
+            return Ok(());
+        }
+    }
     if let Some(why) = problems::commits_blocked(&facts) {
         print(&format!("Writes: {why}."), 0);
     }

@@ -47,6 +47,7 @@ mod overridden;
 mod patience;
 mod pause;
 mod poolers;
+mod procedure;
 mod progress;
 mod query;
 mod records;
@@ -195,6 +196,8 @@ async fn run(cli: Cli) -> CtlResult<()> {
         Command::Query(args) => query::query(session, args).await,
         Command::Restart(args) => member_actions::restart(session, args).await,
         Command::Roll(args) => roll::roll(session, args).await,
+        Command::Upgrade(args) => procedure::upgrade(session, args).await,
+        Command::Restore(args) => procedure::restore(session, args).await,
         Command::AdoptUpgrade(args) => adopt_upgrade::adopt_upgrade(session, args).await,
         Command::Reload(args) => member_actions::reload(session, args).await,
         Command::Reinit(args) => member_actions::reinit(session, args).await,

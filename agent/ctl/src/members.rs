@@ -89,6 +89,7 @@ async fn read(
         text.push_str(&members(&cluster, layout, extended, Screen::of_output()));
         if is_table(layout) {
             let notes = problems::notes(&cluster.facts());
+            trouble.extend(super::procedure::unfinished(&cluster).map(|(text, _)| text));
             trouble.extend(notes.iter().map(ToString::to_string));
             trouble.extend(super::sites::by_hand::notes(&cluster));
             trouble.extend(cluster.words.iter().filter_map(|(name, document)| {

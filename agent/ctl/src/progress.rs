@@ -45,6 +45,29 @@ impl Progress {
         self.shown
     }
 
+    /// Shows what is happening, once the wait has become noticeable.
+    pub fn show(&self, activity: &str) {
+        if self.shown && self.since.elapsed() >= STEP {
+            let text = format!(
+                "{}; {activity}",
+                line(&self.what, self.since.elapsed(), &[])
+            );
+            let text: String = text
+                .chars()
+                .filter(|c| !c.is_control())
+                .take(LINE_CHARS)
+                .collect();
+            write_line(&format!("\r\x1b[K{text}"));
+        }
+    }
+
+    /// Removes the line of [`Self::show`].
+    pub fn clear(&self) {
+        if self.shown {
+            write_line("\r\x1b[K");
+        }
+    }
+
     /// Runs `work`, and meanwhile shows what these members are doing.
     pub async fn during<T>(
         &self,

@@ -6,6 +6,7 @@ use super::describe;
 use super::exit::Exit;
 use crate::journal::{self, Replayed};
 use crate::log::GuardianLines;
+use crate::member::Ending;
 use garden_config::{Loader, LogConfig, env, generate, schema, validate};
 use garden_ctl::manual;
 use garden_guardian::supervise;
@@ -13,6 +14,7 @@ use nix::unistd::{Uid, User, geteuid};
 use std::ffi::OsString;
 use std::io::Write as _;
 use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -120,6 +122,8 @@ fn print_schema() -> std::io::Result<()> {
 
 fn agent(path: Option<&Path>) -> ExitCode {
     crate::hangup::catch();
+    // Read now, because the path is lost when a package replaces the file.
+    let program = std::env::current_exe();
     let environment = env::capture();
     let loaded = Loader::new(path, environment).and_then(|loader| {
         let local = loader.load()?;
@@ -159,13 +163,28 @@ fn agent(path: Option<&Path>) -> ExitCode {
     // the exit.
     runtime.shutdown_background();
     let code = match ended {
-        Ok(code) => code,
+        Ok(Ending::Exit(code)) => code,
+        Ok(Ending::Again) => {
+            finish(telemetry, 0);
+            return failure(&execute_again(program));
+        }
         Err(err) => {
             tracing::error!(critical = true, "{}", garden_guardian::note::chain(&err));
             Exit::Failure.code()
         }
     };
     finish(telemetry, code)
+}
+
+/// Replaces this process, so that a service manager sees no exit. Returns only after a failure.
+fn execute_again(program: std::io::Result<PathBuf>) -> std::io::Error {
+    let mut arguments = std::env::args_os();
+    let name = arguments.next().unwrap_or_default();
+    let program = program.unwrap_or_else(|_| name.clone().into());
+    std::process::Command::new(program)
+        .arg0(name)
+        .args(arguments)
+        .exec()
 }
 
 fn not_as_root(data_dir: &Path) -> String {

@@ -16,6 +16,7 @@ mod contact;
 mod dispatch;
 mod observe;
 mod old_store;
+mod parking;
 mod publish;
 mod remembered;
 mod requests;
@@ -67,6 +68,15 @@ const ROUND_EVERY: Duration = Duration::from_millis(1300);
 
 /// How long the agent waits for open REST requests before it exits.
 const REST_STOP_LIMIT: Duration = Duration::from_secs(2);
+
+/// What the process does when the member has stopped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ending {
+    /// Exit with this status.
+    Exit(u8),
+    /// Execute the agent again, because the member was parked or unparked.
+    Again,
+}
 
 /// The result of a background task.
 struct Done {
@@ -207,10 +217,14 @@ struct Member {
     problems: Pauses,
     /// Set when the agent must exit: its exit status, and the reason for the log.
     exit: Option<(u8, String)>,
+    /// The shutdown parks the member, instead of ending the process.
+    parking: bool,
+    /// The end of the temporary `nofailover`.
+    abstains_until: Option<MonoTime>,
 }
 
 impl Member {
-    async fn run(mut self, mut inputs: Inputs) -> u8 {
+    async fn run(mut self, mut inputs: Inputs) -> Ending {
         let mut wake_at = clock::now();
         loop {
             let wait = clock::now().until(wake_at).min(ROUND_EVERY);
@@ -218,7 +232,7 @@ impl Member {
                 tracing::error!(
                     "the agent exits, because an internal task has stopped unexpectedly"
                 );
-                return 1;
+                return Ending::Exit(1);
             };
             let began = clock::now();
             let mut next = Some(event);
@@ -257,6 +271,7 @@ impl Member {
     }
 
     fn decide(&mut self, began: MonoTime) -> Decision {
+        self.apply_abstention(began);
         self.look(began);
         self.note_remembered();
         self.standby_slots_may_have_changed();
@@ -331,7 +346,7 @@ impl Member {
         }
     }
 
-    async fn finish(&mut self, code: u8, why: &str) -> u8 {
+    async fn finish(&mut self, code: u8, why: &str) -> Ending {
         if code == 0 {
             tracing::info!("{why}");
         } else {
@@ -345,7 +360,7 @@ impl Member {
             tracing::debug!("the guardian could not be told that the agent ends: {err}");
         }
         self.journal.flush();
-        code
+        self.ending(code)
     }
 }
 

@@ -15,6 +15,7 @@ impl Member {
     pub(super) fn rest_state(&self, requests: mpsc::Sender<RestRequest>) -> RestState {
         RestState {
             published: self.published.subscribe(),
+            parked: false,
             requests,
             etcd: Arc::new(self.etcd.clone()),
             peers: self.peers.clone(),

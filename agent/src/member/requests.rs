@@ -15,7 +15,9 @@ impl Member {
     pub(super) fn rest_request(&mut self, request: RestRequest) {
         match request {
             RestRequest::Reload => self.reload(),
-            RestRequest::Wake => {}
+            RestRequest::Wake | RestRequest::Unpark => {}
+            RestRequest::Park => self.park(),
+            RestRequest::Abstain(wanted) => self.abstain(wanted),
             RestRequest::Sample => self.postgres.probe_now(),
             RestRequest::Restart { body, reply } => self.restart(body, reply),
             RestRequest::CancelScheduledRestart { reply } => respond(reply, self.cancel_restart()),

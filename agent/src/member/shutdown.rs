@@ -7,7 +7,8 @@ use proto::core::seen::{Job, Urgency};
 impl Member {
     pub(super) fn terminate(&mut self) {
         let wishes = &mut self.observation.wishes;
-        if std::mem::replace(&mut wishes.shutdown, true) {
+        let was_parking = std::mem::take(&mut self.parking);
+        if std::mem::replace(&mut wishes.shutdown, true) && !was_parking {
             wishes.urgency = Urgency::Now;
             return;
         }
@@ -21,7 +22,7 @@ impl Member {
     /// Keeps systemd waiting during the preparation and the shutdown checkpoint. Both end by themselves when they make
     /// no progress; the archiving after them does not.
     pub(super) fn report_shutdown(&self) {
-        if !self.observation.wishes.shutdown {
+        if !self.observation.wishes.shutdown || self.parking {
             return;
         }
         let job = self.observation.job.as_ref();

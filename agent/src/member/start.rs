@@ -4,7 +4,7 @@ use super::contact::Contact;
 use super::settings::{Meaning, meaning};
 use super::state_log::StateLog;
 use super::tenure::Deadlines;
-use super::{DONE_MAX, Done, Inputs, Member, signals};
+use super::{DONE_MAX, Done, Ending, Inputs, Member, signals};
 use crate::alarm::Alarm;
 use crate::clock;
 use crate::guardian::GuardianError;
@@ -71,7 +71,7 @@ pub enum StartError {
     Signals(#[from] std::io::Error),
 }
 
-/// Runs the member until the agent exits, and returns the exit status.
+/// Runs the member until it stops.
 ///
 /// # Errors
 /// See `StartError`; nothing was changed then.
@@ -79,8 +79,21 @@ pub async fn run(
     loader: Loader,
     local: LocalConfig,
     telemetry: Arc<TelemetryGuard>,
-) -> Result<u8, StartError> {
+) -> Result<Ending, StartError> {
     let first = first_meaning(&local)?;
+    let state = crate::procedure::State::read(&first.config.postgresql.data_dir)?;
+    match state.is_some_and(|state| state.parked) {
+        true => super::parking::stay_parked(loader, first).await,
+        false => take_part(loader, local, telemetry, first).await,
+    }
+}
+
+async fn take_part(
+    loader: Loader,
+    local: LocalConfig,
+    telemetry: Arc<TelemetryGuard>,
+    first: Meaning,
+) -> Result<Ending, StartError> {
     let me = first.settings.me.clone();
     if me.as_str() == STRICT_PLACEHOLDER {
         return Err(StartError::ReservedName);
@@ -141,7 +154,7 @@ pub async fn run(
     }
     tracing::info!("garden-agent {VERSION} is running as {me}");
     tokio::select! {
-        code = member.run(inputs) => Ok(code),
+        ending = member.run(inputs) => Ok(ending),
         why = refused => Err(why),
     }
 }
@@ -259,13 +272,12 @@ fn assemble(parts: Parts) -> (Member, Channels) {
         settings,
         notes,
     } = parts.first;
-    let (etcd, guardian) = (parts.etcd, parts.guardian);
     let journal = Journal::open(&config.postgresql.data_dir, settings.me.as_str());
     let watchdog = crate::watchdog::Watchdog::new(config.watchdog.clone());
     let (cluster, cluster_reader) = watch::channel(Arc::new(settings.cluster.clone()));
     let (config, config_reader) = watch::channel(Arc::new(config));
     let context = PgContext::new(config_reader, cluster_reader);
-    let (postgres, postgres_events) = Postgres::spawn(context.clone(), guardian.clone());
+    let (postgres, postgres_events) = Postgres::spawn(context.clone(), parts.guardian.clone());
     postgres.has_settings(settings.conf_generation);
     let settings = Arc::new(settings);
     let (published, _) = watch::channel(Arc::new(Published::starting(
@@ -274,7 +286,7 @@ fn assemble(parts: Parts) -> (Member, Channels) {
     )));
     let (requests, rest_events) = mpsc::channel(REQUESTS_MAX);
     let (done, done_events) = mpsc::channel(DONE_MAX);
-    let deadlines = Deadlines::connect(&etcd, &guardian, cluster.subscribe());
+    let deadlines = Deadlines::connect(&parts.etcd, &parts.guardian, cluster.subscribe());
     let member = Member {
         observation: Observation::default(),
         memory: Memory::default(),
@@ -284,8 +296,8 @@ fn assemble(parts: Parts) -> (Member, Channels) {
         config,
         cluster,
         telemetry: parts.telemetry,
-        etcd,
-        guardian,
+        etcd: parts.etcd,
+        guardian: parts.guardian,
         postgres,
         peers: parts.peers,
         watchdog,
@@ -313,6 +325,8 @@ fn assemble(parts: Parts) -> (Member, Channels) {
         waiting: None,
         problems: crate::log::Pauses::default(),
         exit: None,
+        parking: false,
+        abstains_until: None,
     };
     let channels = Channels {
         postgres: postgres_events,

@@ -43,3 +43,4 @@ pub use context::{Copied, PgContext};
 pub use handle::Postgres;
 pub use jobs::would_start::{Installed, libraries, start_obstacle};
 pub use shared::event::PgEvent;
+pub(crate) use shared::tool;

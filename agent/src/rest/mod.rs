@@ -32,6 +32,7 @@ mod lost;
 mod lost_commits;
 mod maintenance;
 mod openapi;
+mod procedure;
 mod profile;
 mod read;
 mod routes;
@@ -56,6 +57,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 pub struct RestState {
     /// Reads the member's configuration files, if it has any.
     pub loader: Option<garden_config::Loader>,
+    /// The member is parked, so only the steps of an upgrade or a restore are served.
+    pub parked: bool,
     /// The member's status, from which responses are built.
     pub published: watch::Receiver<Arc<Published>>,
     /// The queue of requests to the HA loop. A request is refused if the queue is full.
@@ -115,4 +118,10 @@ pub enum RestRequest {
     Wake,
     /// Another member waits for a new sample of PostgreSQL.
     Sample,
+    /// Begin or end the temporary `nofailover` of an upgrade or a restore.
+    Abstain(bool),
+    /// Shut down, and continue as a parked member.
+    Park,
+    /// Run as a member again.
+    Unpark,
 }

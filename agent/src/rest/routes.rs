@@ -6,8 +6,8 @@ use super::answer::{self, Answer};
 use super::extract::{BODY_BYTES_MAX, Parameters};
 use super::shared::Shared;
 use super::{
-    archive, config, handover, heartbeats, jobs, logins, lost, maintenance, openapi, profile, read,
-    ui,
+    archive, config, handover, heartbeats, jobs, logins, lost, maintenance, openapi, procedure,
+    profile, read, ui,
 };
 use axum::Router;
 use axum::extract::{DefaultBodyLimit, Extension, State};
@@ -66,8 +66,13 @@ use BodyRule::{Mandatory, None as NoBody, Optional};
 #[rustfmt::skip]
 pub(super) fn router(shared: Arc<Shared>) -> Router {
     let cache = ui::Cache::default();
+    let liveness = operation("GET", "liveness", Open, NoBody, &[200, 503], "The agent works: its main loop makes progress.");
+    let step = operation("POST", "garden/procedure", Checked, Mandatory, &[200, 202, 400, 401, 403, 409, 411, 503], "Carry out a step of the upgrade or restore that etcd shows.");
+    if shared.state.parked {
+        return Table::new(shared).on(liveness, procedure::alive).on(step, procedure::step).into_router();
+    }
     Table::new(shared)
-        .on(operation("GET", "liveness", Open, NoBody, &[200, 503], "The agent works: its main loop makes progress."), read::liveness)
+        .on(liveness, read::liveness)
         .on(operation("GET", "readiness", Open, NoBody, &[200, 503], "This member is the leader, or a standby that streams with little lag."), read::readiness)
         .on(operation("GET", "patroni", Open, NoBody, &[200], "The status of this member."), read::status)
         .on(operation("GET", "cluster", Open, NoBody, &[200, 503], "All members."), read::cluster)
@@ -84,6 +89,7 @@ pub(super) fn router(shared: Arc<Shared>) -> Router {
         .on(operation("POST", "garden/drain", Checked, Mandatory, &[200, 400, 401, 403, 411], "Treat this standby for `seconds`, at most 60, as if it had the tag noloadbalance."), maintenance::drain)
         .on(operation("POST", "garden/checkpoint", Checked, NoBody, &[200, 401, 403, 503], "Run CHECKPOINT, and respond when it has ended."), maintenance::checkpoint)
         .on(operation("POST", "garden/analyze", Checked, NoBody, &[200, 401, 403, 503], "Run ANALYZE in all databases, and respond when it has ended."), maintenance::analyze)
+        .on(step, procedure::step)
         .on(operation("GET", "garden/archive", Open, NoBody, &[200], "Which WAL files are known to be archived, and which of the others this member has."), archive::report)
         .on(operation("DELETE", "garden/archive", Checked, NoBody, &[200, 401, 403, 404], "Accept the reported gap in the WAL archive."), archive::accept_gap)
         .on(operation("GET", "garden/profile", Members, NoBody, &[200, 401, 403, 503], "The settings, access rules and certificate with which this member would lead."), profile::show)
@@ -180,6 +186,9 @@ async fn anything_else(
     State(shared): State<Arc<Shared>>,
     Parameters(query): Parameters,
 ) -> Answer {
+    if shared.state.parked {
+        return procedure::parked();
+    }
     // Wait for a promotion only with OPTIONS, which HAProxy uses. If GET waited too, a script that
     // queries the members in turn could see first the old primary and then the new primary, and
     // report two primaries.

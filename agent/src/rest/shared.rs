@@ -39,6 +39,8 @@ pub(super) struct Shared {
     pub(super) heartbeats: Arc<Semaphore>,
     /// For the requests of `gardenctl roll`.
     pub(super) maintenance: Maintenance,
+    /// Runs the steps of an upgrade or a restore; `None` once this process is ending for one of them.
+    pub(super) procedure: tokio::sync::Mutex<Option<crate::procedure::Worker>>,
     /// Which failovers synchronous replication protected, for the metric `garden_lost_commits`.
     pub(super) covers: Covers,
 }
@@ -61,6 +63,7 @@ impl Shared {
             databases: tokio::sync::Mutex::default(),
             heartbeats: Arc::new(Semaphore::new(heartbeats::CONNECTIONS_MAX)),
             maintenance: Maintenance::default(),
+            procedure: tokio::sync::Mutex::new(Some(Default::default())),
             covers: Covers::default(),
         }
     }

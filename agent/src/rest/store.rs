@@ -1,6 +1,7 @@
 //! What the server needs from etcd, as a trait, so that its tests need no etcd.
 
 use crate::lease::Etcd;
+use garden_client::etcd::EtcdClient;
 use garden_client::http::Stream;
 use proto::dcs::txn::TxnOutcome;
 use proto::dcs::{Snapshot, Txn};
@@ -55,5 +56,16 @@ impl Store for Etcd {
 
     fn listen<'a>(&'a self, me: &'a MemberName, stream: Box<dyn Stream>) -> StoreFuture<'a, ()> {
         Box::pin(Self::listen(self, me, stream))
+    }
+}
+
+/// A parked member has no lease and no watch.
+impl Store for EtcdClient {
+    fn commit<'a>(&'a self, txn: &'a Txn, limit: Duration) -> StoreFuture<'a, TxnOutcome> {
+        Box::pin(Self::commit(self, txn, limit))
+    }
+
+    fn read(&self, limit: Duration) -> StoreFuture<'_, Option<Snapshot>> {
+        Box::pin(async move { Self::read(self, limit).await.ok() })
     }
 }

@@ -5,6 +5,7 @@ mod costs;
 mod gaps;
 mod large;
 mod maintenance;
+mod procedures;
 pub mod sites;
 
 use crate::builder::Builder;
@@ -29,6 +30,10 @@ pub enum Part {
     Large,
     /// Pauses and lost commits of `gardenctl switchover-site`, with the link cut in every second round.
     Sites,
+    /// Errors and pauses of `gardenctl upgrade` from 15 to 18 behind PgBouncer. Needs `GARDEN_POSTGRES_18`.
+    Upgrade,
+    /// What `gardenctl restore` adds to the time of pgBackRest and recovery.
+    Restore,
 }
 
 /// Everything that was measured.
@@ -74,6 +79,8 @@ pub async fn run(builder: Builder, parts: &[Part], rounds: usize, shrink: u64) -
             Part::Maintenance => maintenance::measure(&cluster.await?, rounds, figures).await?,
             Part::Large => large::measure(&cluster.await?, rounds, shrink, figures).await?,
             Part::Costs => costs::measure(&cluster.await?, figures).await?,
+            Part::Upgrade => procedures::upgrade(builder, rounds, figures).await?,
+            Part::Restore => procedures::restore(builder, rounds, figures).await?,
             Part::Sites => sites::measure(builder, rounds, figures).await?,
         }
     }
@@ -83,8 +90,8 @@ pub async fn run(builder: Builder, parts: &[Part], rounds: usize, shrink: u64) -
 async fn start(builder: Builder, part: Part, progress: Progress) -> Result<Cluster> {
     let builder = builder.configure(|settings| {
         settings.synchronous_mode = match part {
-            Part::Quorum | Part::Maintenance | Part::Large | Part::Sites => json!("quorum"),
             Part::Asynchronous | Part::Costs => Value::Bool(false),
+            _ => json!("quorum"),
         };
         if part == Part::Costs {
             // Autovacuum's transactions would be counted as the agent's.

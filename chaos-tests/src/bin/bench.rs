@@ -79,8 +79,10 @@ fn run(args: &Args) -> Result<()> {
     }
     let one = |binaries: Binaries, rounds| {
         let mut parts = args.parts.clone();
-        // Patroni has no such command.
-        parts.retain(|part| *part != Part::Sites || !binaries.is_patroni());
+        // Patroni has no such commands.
+        parts.retain(|part| {
+            !matches!(part, Part::Sites | Part::Upgrade | Part::Restore) || !binaries.is_patroni()
+        });
         runtime.block_on(bench::run(builder(binaries), &parts, rounds, args.shrink))
     };
     let mut theirs = None;

@@ -36,6 +36,8 @@ pub enum Key {
     Fence(MemberName),
     /// Not in Patroni: the poolers that are paused for a planned change of the primary.
     Hold,
+    /// Not in Patroni: the stage of `gardenctl upgrade` or `gardenctl restore`. No rule reads it.
+    Procedure,
 }
 
 impl fmt::Display for Key {
@@ -54,6 +56,7 @@ impl fmt::Display for Key {
             Self::Failsafe => f.write_str("failsafe"),
             Self::Record => f.write_str("record"),
             Self::Hold => f.write_str("hold"),
+            Self::Procedure => f.write_str("procedure"),
             Self::Fence(name) => write!(f, "fence/{name}"),
         }
     }
@@ -82,6 +85,7 @@ impl Key {
             "failsafe" => Self::Failsafe,
             "record" => Self::Record,
             "hold" => Self::Hold,
+            "procedure" => Self::Procedure,
             _ => return None,
         })
     }
@@ -155,6 +159,7 @@ mod tests {
             Key::Failsafe,
             Key::Record,
             Key::Hold,
+            Key::Procedure,
             Key::Fence("a".into()),
         ];
         for key in all {

@@ -8,7 +8,8 @@ use super::read::Section;
 use crate::env::GardenVariables;
 use crate::error::ConfigError;
 use crate::forms::Form;
-use crate::types::Credentials;
+use crate::secret::Secret;
+use crate::types::{Commands, Credentials};
 use crate::value::{parse_bool, python_text};
 use crate::{dynamic, keys};
 use figment::Figment;
@@ -27,6 +28,8 @@ struct Settings {
     garden: GardenConfig,
     #[serde(default)]
     pooler_authentication: BTreeMap<String, String>,
+    restore_method: Option<String>,
+    new_archive: Option<String>,
 }
 
 /// One value from one source. Each value is a separate layer, so that an invalid value does not affect the others.
@@ -39,12 +42,12 @@ struct Layer {
     value: Value,
 }
 
-/// Returns the settings and the credentials for the poolers. An invalid setting is ignored with a warning; invalid
-/// credentials are an error.
+/// Returns the settings, the credentials for the poolers and the commands. An invalid setting is ignored with a
+/// warning; invalid credentials are an error.
 pub(super) fn build(
     section: &Section<'_>,
     variables: &GardenVariables,
-) -> Result<(GardenConfig, Credentials), ConfigError> {
+) -> Result<(GardenConfig, Credentials, Commands), ConfigError> {
     let mut login = section.sub(LOGIN)?;
     // The value is not used here. Reading it warns of a password that needs quotes.
     login.secret("password")?;
@@ -71,7 +74,11 @@ pub(super) fn build(
     login.map = pairs
         .map(|(key, text)| (key, Value::String(text)))
         .collect();
-    Ok((settings.garden, credentials(&login)?))
+    let commands = Commands {
+        restore_method: settings.restore_method.map(Secret::new),
+        new_archive: settings.new_archive.map(Secret::new),
+    };
+    Ok((settings.garden, credentials(&login)?, commands))
 }
 
 /// For each known key, the value from the file and then the value from the environment.

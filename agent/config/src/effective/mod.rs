@@ -57,7 +57,7 @@ pub(super) fn build(
         .ok_or_else(|| top.missing("scope", "the cluster's name"))?;
     refuse_citus(&top)?;
     let section = |name: &str| Section::of(local, name, origins, &notes);
-    let (garden, pooler_authentication) = garden::build(&section("garden")?, variables)?;
+    let (garden, pooler_authentication, commands) = garden::build(&section("garden")?, variables)?;
     let restapi_section = section("restapi")?;
     let restapi = restapi::restapi(&restapi_section)?;
     let mut config = AgentConfig {
@@ -74,6 +74,7 @@ pub(super) fn build(
         watchdog: sections::watchdog(&section("watchdog")?)?,
         garden,
         pooler_authentication,
+        commands,
         bootstrap: sections::bootstrap(local, &section("bootstrap")?)?,
         postgresql: postgres::build(&section("postgresql")?, dynamic, &scope)?,
         overrides: overrides::find(local, dynamic),

@@ -83,7 +83,7 @@ impl Loader {
     pub fn load(&self) -> Result<LocalConfig, ConfigError> {
         let local = self.load_any()?;
         match &self.absent {
-            _ if !local.doc().is_empty() => Ok(local),
+            _ if !local.doc().is_empty() => local.amended(),
             Some(path) => Err(match fs::metadata(path) {
                 Err(source) if source.kind() == std::io::ErrorKind::PermissionDenied => {
                     let path = path.clone();
@@ -98,7 +98,7 @@ impl Loader {
         }
     }
 
-    /// [`Loader::load`], but an empty configuration is fine.
+    /// [`Loader::load`], but an empty configuration is fine, and nothing beside the data directory is read.
     pub fn load_any(&self) -> Result<LocalConfig, ConfigError> {
         let mut layers = self.layers()?;
         let mut notes = Vec::new();

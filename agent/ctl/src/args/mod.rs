@@ -2,10 +2,12 @@
 
 mod commands;
 mod maintenance;
+mod procedures;
 mod sites;
 
 pub use commands::*;
 pub use maintenance::*;
+pub use procedures::*;
 pub use sites::*;
 
 use crate::manual::{Completion, Man};
@@ -79,6 +81,12 @@ pub enum Command {
         after_help = "Examples:\n  gardenctl roll --dry-run\n  gardenctl roll demo --all --force"
     )]
     Roll(Roll),
+    /// Upgrade PostgreSQL to a new major version, with a way back
+    #[command(after_help = "Example:\n  gardenctl upgrade --to 18 --check")]
+    Upgrade(Upgrade),
+    /// Restore the whole cluster to a point in time, with a way back
+    #[command(after_help = "Example:\n  gardenctl restore --to '2026-11-25 04:05:06+01'")]
+    Restore(Restore),
     /// Make a stopped cluster continue with the data directory that pg_upgrade has made
     #[command(
         after_help = "Example:\n  gardenctl adopt-upgrade --data-dir /var/lib/postgresql/17/garden"

@@ -16,6 +16,7 @@ const CHECKS: &[Check] = &[
     records::records,
     records::identifier,
     records::dynamic,
+    records::procedure,
     members::leader,
     members::lease,
     members::agents,

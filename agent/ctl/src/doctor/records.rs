@@ -142,3 +142,12 @@ fn left_out<'p>(patient: &'p Patient<'_>) -> BTreeMap<&'p str, Vec<&'p str>> {
     }
     found
 }
+
+/// Reports an upgrade or a restore until its `--finish`.
+pub fn procedure(patient: &Patient<'_>, notes: &mut Notes) {
+    match crate::procedure::unfinished(patient.cluster) {
+        Some((text, true)) => notes.fail("upgrade or restore", text),
+        Some((text, false)) => notes.warn("upgrade or restore", text),
+        None => {}
+    }
+}

@@ -1,8 +1,8 @@
 //! Decides which members are restarted, in which order, and how the leader gets its restart.
 
-use super::successors::{Successors, can_be_synchronous};
+use super::successors::Successors;
 use super::survey::Reports;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, can_be_synchronous};
 use crate::order;
 
 use proto::dcs::MemberRecord;

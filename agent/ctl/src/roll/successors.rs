@@ -1,8 +1,7 @@
 //! Which standbys a roll may switch over to without harm to consumers, queries or the archive.
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, can_be_synchronous};
 use proto::config::{SyncMode, Tags};
-use proto::dcs::MemberRecord;
 use proto::ids::MemberName;
 use proto::overview::differences::{self, Kind};
 
@@ -60,10 +59,4 @@ impl Successors {
         found.notes.extend(differences::of_any_change(&facts));
         found
     }
-}
-
-/// Whether the leader can choose this standby as a synchronous one.
-pub fn can_be_synchronous(record: &MemberRecord) -> bool {
-    let tags = Tags(record.tags.clone());
-    !tags.nosync() && !tags.nostream() && tags.replicatefrom().is_none()
 }

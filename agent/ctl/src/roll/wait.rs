@@ -1,7 +1,6 @@
 //! Waits until the cluster is as healthy as it was before a step.
 
-use super::successors::can_be_synchronous;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, can_be_synchronous};
 use crate::error::{CtlResult, chain, says};
 use crate::patience::Patience;
 use crate::progress::Progress;

@@ -45,7 +45,7 @@ pub fn remove_durably(path: &Path) -> io::Result<()> {
     }
 }
 
-pub(in crate::postgres) fn sync_parent(path: &Path) -> io::Result<()> {
+pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
     match path.parent().filter(|dir| !dir.as_os_str().is_empty()) {
         Some(dir) => File::open(dir)?.sync_all(),
         None => Ok(()),
@@ -56,8 +56,8 @@ pub(in crate::postgres) fn sync_parent(path: &Path) -> io::Result<()> {
 /// than the health check requires, so that saved WAL never makes a member ineligible as leader.
 const RESERVE: (u64, u64) = (256 << 20, 20 << 30);
 
-/// Whether this many bytes of WAL may be saved in `dir`.
-pub(in crate::postgres) fn has_room(dir: &Path, bytes: u64) -> io::Result<bool> {
+/// Whether this many more bytes may be stored in `dir`.
+pub(crate) fn has_room(dir: &Path, bytes: u64) -> io::Result<bool> {
     let disk = nix::sys::statvfs::statvfs(dir)?;
     let in_bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
     let reserve = (in_bytes(disk.blocks()) / 20).clamp(RESERVE.0, RESERVE.1);

@@ -20,8 +20,9 @@ pub(crate) mod unarchived;
 pub(crate) mod unreplayed;
 pub(crate) mod wal_end;
 
-pub(in crate::postgres) use files::{copy_durably, has_room, sync_parent};
+pub(in crate::postgres) use files::copy_durably;
 pub use files::{file_mode, remove_durably, write_durably};
+pub(crate) use files::{has_room, sync_parent};
 use garden_client::disk::read_small;
 pub(in crate::postgres) use postmaster::child_of_program;
 pub(crate) use postmaster::parse_postmaster_pid;

@@ -37,6 +37,22 @@ async fn execute(ctx: &PgContext, database: Option<&str>, statement: &str) -> Re
     Ok(client.batch_execute(statement).await?)
 }
 
+/// Runs a query with one text column in each database. Returns each value after the name of its database.
+pub(crate) async fn texts_of_all(
+    ctx: &PgContext,
+    query: &str,
+) -> Result<Vec<(String, String)>, Failure> {
+    let mut found = Vec::new();
+    for name in databases(ctx).await? {
+        let client = session(ctx, Some(&name)).await?;
+        client.batch_execute(SAFE_PATH).await?;
+        for row in client.query(query, &[]).await? {
+            found.push((name.clone(), row.try_get(0)?));
+        }
+    }
+    Ok(found)
+}
+
 /// Runs `CHECKPOINT`. A restarted standby replays the WAL since its primary's last checkpoint.
 pub async fn checkpoint(ctx: &PgContext) -> Result<(), String> {
     execute(ctx, None, "CHECKPOINT")

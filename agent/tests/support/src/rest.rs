@@ -229,6 +229,7 @@ impl Server {
         let (requests_tx, requests) = mpsc::channel(4);
         let (_, cluster) = watch::channel(Arc::default());
         let handle = serve(RestState {
+            parked: false,
             published: published_rx,
             loader: None,
             requests: requests_tx,

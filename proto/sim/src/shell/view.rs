@@ -301,6 +301,7 @@ fn patch(agent: &mut Agent, suffix: &str, reader: &Reader) {
             view.failover_modified = fresh.failover_modified;
         }
         Key::Sync => view.sync = fresh.sync.clone(),
+        Key::Procedure => {}
         Key::Hold => view.hold = fresh.hold.clone(),
         Key::Failsafe => view.failsafe = fresh.failsafe.clone(),
         Key::Record => {

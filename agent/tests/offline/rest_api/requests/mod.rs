@@ -317,7 +317,12 @@ async fn as_loop(server: &mut Server, code: u16, text: &str) -> String {
         | RestRequest::CancelScheduledRestart { reply }
         | RestRequest::Reinitialize { reply, .. }
         | RestRequest::Failsafe { reply, .. } => reply,
-        RestRequest::Reload | RestRequest::Wake | RestRequest::Sample => return shown,
+        RestRequest::Reload
+        | RestRequest::Abstain(_)
+        | RestRequest::Park
+        | RestRequest::Unpark
+        | RestRequest::Wake
+        | RestRequest::Sample => return shown,
     };
     reply
         .send((code, text.to_owned()))

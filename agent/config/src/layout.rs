@@ -1,0 +1,164 @@
+//! The paths that depend on PostgreSQL's major version, and what `gardenctl upgrade` and `gardenctl restore` leave in
+//! `DATA_DIR.garden` to amend the local configuration. The agent may not write its own configuration files.
+
+use super::error::ConfigError;
+use super::types::{AgentConfig, PostgresConfig, ReplicaMethod};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+/// The file with a [`Move`].
+pub const MOVE_FILE: &str = "moved.json";
+
+/// The file with a member's part in an upgrade or a restore. It exists until `--finish`.
+pub const PROCEDURE_FILE: &str = "procedure.json";
+
+/// What may precede the version in the name of a directory.
+const PREFIXES: [&str; 7] = [
+    "",
+    "pg",
+    "pgsql",
+    "pgdata",
+    "postgres",
+    "postgresql",
+    "data",
+];
+
+/// `path` with `.suffix` after its last component.
+pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.components().collect::<PathBuf>().into_os_string();
+    name.push(format!(".{suffix}"));
+    name.into()
+}
+
+/// The path of `name` in `DATA_DIR.garden`.
+pub fn beside(data_dir: &Path, name: &str) -> PathBuf {
+    with_suffix(data_dir, "garden").join(name)
+}
+
+/// Where one major version has its data, its configuration and its programs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Layout {
+    /// `postgresql.data_dir`.
+    pub data_dir: PathBuf,
+    /// `postgresql.config_dir`.
+    pub config_dir: PathBuf,
+    /// `postgresql.bin_dir`.
+    pub bin_dir: Option<PathBuf>,
+}
+
+impl Layout {
+    /// The configured paths.
+    pub fn of(pg: &PostgresConfig) -> Self {
+        Self {
+            data_dir: pg.data_dir.components().collect(),
+            config_dir: pg.config_dir.components().collect(),
+            bin_dir: pg.bin_dir.clone(),
+        }
+    }
+
+    /// The paths of another version: a directory such as `15` or `pgsql-15` gets the new number.
+    #[must_use]
+    pub fn renumbered(&self, from: u32, to: u32) -> Self {
+        let rename = |name: &str| {
+            let prefix = name.strip_suffix(&from.to_string())?;
+            let is_known = PREFIXES.contains(&prefix.trim_end_matches(['-', '_']));
+            is_known.then(|| OsString::from(format!("{prefix}{to}")))
+        };
+        let path = |path: &PathBuf| -> PathBuf {
+            path.iter()
+                .map(|name| {
+                    name.to_str()
+                        .and_then(rename)
+                        .unwrap_or_else(|| name.into())
+                })
+                .collect()
+        };
+        Self {
+            data_dir: path(&self.data_dir),
+            config_dir: path(&self.config_dir),
+            bin_dir: self.bin_dir.as_ref().map(path),
+        }
+    }
+
+    fn keys(&self) -> [(&'static str, Option<&Path>); 3] {
+        [
+            ("data_dir", Some(&self.data_dir)),
+            ("config_dir", Some(&self.config_dir)),
+            ("bin_dir", self.bin_dir.as_deref()),
+        ]
+    }
+}
+
+/// Replaces the paths `from` in the configuration. It lies beside `from.data_dir`, so it has no effect once the
+/// operator has corrected the configuration.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Move {
+    /// The paths that are not in use.
+    pub from: Layout,
+    /// The paths that are in use.
+    pub to: Layout,
+}
+
+impl Move {
+    /// The key, the old path and the new path of each change.
+    pub fn changes(&self) -> impl Iterator<Item = (&'static str, &Path, &Path)> {
+        let pairs = self.from.keys().into_iter().zip(self.to.keys());
+        pairs.filter_map(|((key, from), (_, to))| (from != to).then_some((key, from?, to?)))
+    }
+}
+
+/// The part of [`PROCEDURE_FILE`] that affects the configuration.
+#[derive(Clone, Debug, Deserialize)]
+pub(super) struct Amendment {
+    hosts: Vec<String>,
+}
+
+impl Amendment {
+    pub(super) fn apply(&self, config: &mut AgentConfig) {
+        // Other methods would bring the old data back from a backup.
+        config.postgresql.create_replica_methods = vec![ReplicaMethod::Basebackup];
+        // A parked member has no key in etcd, but the command may run on its host.
+        if config.restapi.allowlist_include_members {
+            config.restapi.allowlist.extend(self.hosts.iter().cloned());
+        }
+    }
+}
+
+/// Reads a JSON file in `DATA_DIR.garden`. Returns `None` if this user sees no such file.
+///
+/// # Errors
+/// The file is unreadable or malformed.
+pub fn read<T: DeserializeOwned>(data_dir: &Path, name: &str) -> Result<Option<T>, ConfigError> {
+    let path = beside(data_dir, name);
+    if !path.exists() {
+        return Ok(None);
+    }
+    let parsed = std::fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+    parsed
+        .map(Some)
+        .map_err(|source| ConfigError::Read { path, source })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_directories_that_name_the_version_are_renumbered() {
+        for (old, new) in [
+            ("/var/lib/postgresql/15/main", "/var/lib/postgresql/18/main"),
+            ("/usr/pgsql-15/bin", "/usr/pgsql-18/bin"),
+            ("/srv/node15/pg15", "/srv/node15/pg18"),
+            ("/srv/115/2015/data", "/srv/115/2015/data"),
+        ] {
+            let layout = |path: &str| Layout {
+                data_dir: path.into(),
+                config_dir: path.into(),
+                bin_dir: Some(path.into()),
+            };
+            assert_eq!(layout(old).renumbered(15, 18), layout(new));
+        }
+    }
+}

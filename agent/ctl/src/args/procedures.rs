@@ -1,0 +1,64 @@
+//! The arguments of `upgrade` and `restore`.
+
+use super::Force;
+use clap::Args;
+
+/// What both commands share.
+#[derive(Clone, Debug, Args)]
+pub struct Course {
+    /// Cluster. Default: scope in the configuration
+    pub cluster_name: Option<String>,
+    /// Run all checks and print the plan, but change nothing
+    #[arg(long, visible_alias = "check", conflicts_with_all = ["back", "finish"])]
+    pub dry_run: bool,
+    /// Cancel, or return to the old data
+    #[arg(long, conflicts_with = "finish")]
+    pub back: bool,
+    /// Remove the data that was set aside. There is no way back afterwards
+    #[arg(long)]
+    pub finish: bool,
+    /// Leave out a member whose machine is lost or switched off. Can be repeated
+    #[arg(long, value_name = "MEMBER")]
+    pub without: Vec<String>,
+    /// How long a member may take to start, or to make progress in cloning
+    #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = clap::value_parser!(u64).range(1..=86400))]
+    pub timeout: u64,
+    #[command(flatten)]
+    pub force: Force,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct Upgrade {
+    /// The new major version of PostgreSQL
+    #[arg(long, value_name = "VERSION", required_unless_present_any = ["back", "finish"], value_parser = clap::value_parser!(u32).range(15..100))]
+    pub to: Option<u32>,
+    /// With synchronous replication: commits wait until a standby has been cloned
+    #[arg(long, conflicts_with = "write_without_standby")]
+    pub wait_for_standby: bool,
+    /// With synchronous replication: the leader alone acknowledges commits until a standby has been cloned
+    #[arg(long)]
+    pub write_without_standby: bool,
+    /// Accept that logical replication slots are lost, as they are in an upgrade from a version before 17
+    #[arg(long)]
+    pub drop_logical_slots: bool,
+    /// Do not pause PgBouncer, so that clients get errors instead of a long wait
+    #[arg(long)]
+    pub no_hold: bool,
+    #[command(flatten)]
+    pub course: Course,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct Restore {
+    /// Keep the commits up to this time, such as '2026-11-25 04:05:06+01'. Without a zone it is local time
+    #[arg(long, value_name = "TIME", required_unless_present_any = ["back", "finish"])]
+    pub to: Option<String>,
+    /// The member that restores the backup, and then leads. Default: the leader
+    #[arg(long, value_name = "NAME")]
+    pub member: Option<String>,
+    /// Do not pause PgBouncer, so that open transactions are ended instead of awaited
+    #[arg(long)]
+    pub no_hold: bool,
+    #[command(flatten)]
+    pub course: Course,
+}

@@ -1,0 +1,123 @@
+//! Sends the steps to the agents.
+
+use crate::error::{CtlResult, chain, says};
+use crate::progress::Progress;
+use crate::session::Session;
+use futures_util::future::join_all;
+use garden_client::procedure::{RUNNING, Report, Request, Step};
+use hyper::Method;
+use proto::dcs::MemberRecord;
+use proto::ids::MemberName;
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+/// How long an agent may be unreachable, as it is while it restarts. A step itself has no time limit.
+const SILENCE_LIMIT: Duration = Duration::from_secs(30);
+
+/// The shortest and the longest pause before a request is repeated.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
+
+/// The members that take part, with their REST URLs.
+pub struct Agents<'a> {
+    pub session: &'a Session,
+    pub urls: BTreeMap<MemberName, String>,
+    pub run: u64,
+}
+
+impl Agents<'_> {
+    /// Carries out a step on one member, and waits for its end.
+    pub async fn ask(&self, name: &MemberName, step: Step) -> CtlResult<Report> {
+        let Some(url) = self.urls.get(name) else {
+            return says(
+                format!("{name} is needed, but takes no part"),
+                "do not name it in --without",
+            );
+        };
+        let record = MemberRecord {
+            api_url: Some(url.clone()),
+            ..MemberRecord::default()
+        };
+        let body = json!(Request {
+            run: self.run,
+            step
+        })
+        .to_string();
+        let (progress, began, mut heard) = (
+            Progress::start(name.to_string()),
+            Instant::now(),
+            Instant::now(),
+        );
+        let outcome = loop {
+            let request = self.session.request(
+                &record,
+                Method::POST,
+                Some("garden/procedure"),
+                Some(body.clone()),
+                SILENCE_LIMIT,
+            );
+            let trouble = match request
+                .await
+                .map(|response| (response.status.as_u16(), response.text()))
+            {
+                Ok((200, text)) => {
+                    break serde_json::from_str(&text).map_err(|err| (err.to_string(), UPDATE));
+                }
+                Ok((RUNNING, activity)) => {
+                    progress.show(&activity);
+                    heard = Instant::now();
+                    String::new()
+                }
+                Ok((503, text)) => text,
+                Ok((409, text)) => break Err((text, "correct the cause")),
+                Ok((401 | 403, text)) => break Err((format!("access is denied ({text})"), ACCESS)),
+                Ok((code, _)) => {
+                    break Err((
+                        format!("its agent does not know this request (status {code})"),
+                        UPDATE,
+                    ));
+                }
+                Err(err) => chain(&err),
+            };
+            if heard.elapsed() > SILENCE_LIMIT {
+                break Err((
+                    trouble,
+                    "start its agent, or add --without MEMBER if its machine is lost",
+                ));
+            }
+            tokio::time::sleep((began.elapsed() / 20).clamp(PAUSES.0, PAUSES.1)).await;
+        };
+        progress.clear();
+        outcome.or_else(|(why, advice)| says(format!("{name}: {why}"), advice))
+    }
+
+    /// Carries out a step on all members but `except` at the same time. A failure does not interrupt the others.
+    pub async fn each(
+        &self,
+        step: Step,
+        except: Option<&MemberName>,
+    ) -> BTreeMap<MemberName, CtlResult<Report>> {
+        let names = self.urls.keys().filter(|name| Some(*name) != except);
+        join_all(names.map(|name| async move { (name.clone(), self.ask(name, step).await) }))
+            .await
+            .into_iter()
+            .collect()
+    }
+
+    /// Like [`Self::each`], but returns the first failure.
+    pub async fn all(
+        &self,
+        step: Step,
+        except: Option<&MemberName>,
+    ) -> CtlResult<BTreeMap<MemberName, Report>> {
+        self.each(step, except)
+            .await
+            .into_iter()
+            .map(|(name, report)| Ok((name, report?)))
+            .collect()
+    }
+}
+
+const UPDATE: &str = "install this version of garden-agent on all members";
+const ACCESS: &str =
+    "run the command with a member's configuration, from a host in restapi.allowlist";

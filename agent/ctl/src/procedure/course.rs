@@ -1,0 +1,242 @@
+//! What both commands do alike: continue after an interruption, go back, and finish.
+
+use super::run::{Run, primary, stored};
+use super::status;
+use crate::args::{Course, Group};
+use crate::cluster::Cluster;
+use crate::console::confirm;
+use crate::error::{CtlError, CtlResult, chain, declined, says};
+use crate::say;
+use crate::session::Session;
+use garden_client::procedure::{Goal, Procedure, Stage, Step};
+
+/// What a command line finds.
+pub enum Found<'a> {
+    /// No procedure is in progress.
+    Nothing(Box<Cluster>),
+    /// One that this run continues towards its goal.
+    Begun(Box<Run<'a>>),
+    /// `--back`, `--finish` or `--dry-run` was carried out.
+    Handled,
+}
+
+/// Reads the cluster, and takes over its procedure. `name` is the command, and `goal` its `--to`.
+pub async fn open<'a>(
+    session: &'a Session,
+    course: &'a Course,
+    name: &str,
+    goal: Option<Goal>,
+) -> CtlResult<Found<'a>> {
+    let read = || session.cluster_or(course.cluster_name.as_deref(), Group { group: None });
+    let (cluster, goal) = (
+        read().await?,
+        goal.filter(|_| !course.back && !course.finish),
+    );
+    super::plan::refuse_running(&cluster, course)?;
+    let Some(mut procedure) = stored(&cluster)? else {
+        return match (goal, course.back) {
+            (Some(_), _) => Ok(Found::Nothing(Box::new(cluster))),
+            (None, true) => says(
+                format!("cluster {} has no {name} to go back from", cluster.scope),
+                "it has not begun, or it was cancelled or finished",
+            ),
+            (None, false) => {
+                say!(
+                    "Nothing to do: cluster {} has no unfinished {name}.",
+                    cluster.scope
+                );
+                Ok(Found::Handled)
+            }
+        };
+    };
+    let is_early = course.finish && !matches!(procedure.stage, Stage::Done | Stage::Finish);
+    if procedure.goal.command() != name
+        || course.dry_run
+        || is_early
+        || goal.is_some_and(|goal| !continues(&procedure, goal))
+    {
+        return says(
+            format!("`{}` is not finished", status::command(procedure.goal)),
+            status::next(&procedure),
+        );
+    }
+    procedure.goal = goal.unwrap_or(procedure.goal);
+    if goal.is_some() && procedure.back {
+        keep_new_data(&cluster, &mut procedure);
+    }
+    // The question comes before the claim, which ends a command that is still running.
+    let turns = course.back && gives_up_writes(&cluster, course, &procedure)?;
+    let mut run = Run::claim(session, course, cluster, procedure).await?;
+    let result = match goal {
+        None if course.back => run.back(turns).await,
+        None => run.finish().await,
+        Some(_) => run.settle().await,
+    };
+    run.advised(result)?;
+    Ok(match (goal, run.procedure.stage) {
+        (None, _) => Found::Handled,
+        (Some(_), Stage::Finish) => Found::Nothing(Box::new(read().await?)),
+        (Some(_), _) => Found::Begun(Box::new(run)),
+    })
+}
+
+/// Whether a command for `goal` may take over. A restore can try another time until the cluster stops.
+fn continues(procedure: &Procedure, goal: Goal) -> bool {
+    procedure.abandoned.is_none()
+        && (procedure.goal == goal || (!goal.is_upgrade() && procedure.stage == Stage::Prepare))
+}
+
+/// Cancels a `--back` that has not committed. The member that has led last starts first.
+fn keep_new_data(cluster: &Cluster, procedure: &mut Procedure) {
+    (procedure.stage, procedure.back) = (Stage::Start, false);
+    if let Some(entry) = cluster
+        .view
+        .record
+        .as_ref()
+        .filter(|entry| Some(entry.record.epoch) != procedure.stopped)
+    {
+        procedure.leader = entry.record.owner.clone();
+    }
+}
+
+/// Whether `--back` needs a commit of its own. The operator must agree to that.
+fn gives_up_writes(cluster: &Cluster, course: &Course, procedure: &Procedure) -> CtlResult<bool> {
+    let has_lost_reserve = procedure.stage == Stage::Start
+        && course.without.contains(&procedure.leader.to_string())
+        && primary(cluster).is_none();
+    if !matches!(procedure.stage, Stage::Start | Stage::Done)
+        || (procedure.back && !has_lost_reserve)
+    {
+        return Ok(false);
+    }
+    say!(
+        "Going back gives up all writes since the {}, and empties unlogged tables.",
+        procedure.goal.command()
+    );
+    let mut config = cluster.config.clone();
+    config.synchronous_mode_strict ^= procedure.strict_meanwhile.is_some();
+    super::plan::without_standby(&config).inspect(|text| say!("{text}"));
+    match course.force.force || confirm("Are you sure you want to go back?")? {
+        true => Ok(true),
+        false => declined("Aborted, nothing was changed"),
+    }
+}
+
+impl Run<'_> {
+    /// Adds the operator's next command to an error.
+    pub fn advised(&self, result: CtlResult<()>) -> CtlResult<()> {
+        match result {
+            Err(err) if self.procedure.stage != Stage::Finish => match err.advice() {
+                Some(advice) => says(
+                    chain(&err),
+                    format!("{advice}. Then {}", status::next(&self.procedure)),
+                ),
+                None => Err(err),
+            },
+            other => other,
+        }
+    }
+
+    /// Asks the operator, unless `--force` is given.
+    pub fn approved(&self, question: &str) -> CtlResult<bool> {
+        Ok(self.course.force.force || confirm(question)?)
+    }
+
+    /// Completes an interrupted cancellation.
+    async fn settle(&mut self) -> CtlResult<()> {
+        if self.procedure.stage == Stage::Undo {
+            self.undo().await?;
+        }
+        if self.procedure.stage == Stage::Finish {
+            self.end().await?;
+        }
+        Ok(())
+    }
+
+    /// Carries out the stages from `Stop` to `Done`.
+    pub async fn complete(&mut self) -> CtlResult<()> {
+        if self.procedure.stage == Stage::Stop
+            && let Err(err) = self.stop().await
+        {
+            self.after_failed_stop(err).await?;
+        }
+        match self.procedure.stage {
+            Stage::Start => self.start().await,
+            // A member that was left out may have returned.
+            _ => self.join(self.agents.urls.keys()).await,
+        }
+    }
+
+    /// A failure before the commit leads back. Only etcd knows whether the commit has happened.
+    async fn after_failed_stop(&mut self, err: CtlError) -> CtlResult<()> {
+        if self.procedure.back || self.refresh().await.is_err() {
+            return Err(err);
+        }
+        if self.procedure.stage == Stage::Start {
+            return Ok(());
+        }
+        say!("Failed: {}", chain(&err));
+        self.enter(Stage::Undo).await?;
+        self.settle().await?;
+        let name = self.procedure.goal.command();
+        says(
+            format!("the {name} has failed, and the cluster has its old data"),
+            err.advice().unwrap_or("correct the cause"),
+        )
+    }
+
+    async fn back(&mut self, turns: bool) -> CtlResult<()> {
+        let name = self.procedure.goal.command();
+        match (self.procedure.stage, self.procedure.back) {
+            (Stage::Finish, _) if self.procedure.stopped.is_some() => {
+                return says(
+                    "--finish has begun to remove the data",
+                    status::next(&self.procedure),
+                );
+            }
+            _ if turns => self.begin_stop(true, true).await?,
+            (_, true) => {}
+            (stage, false) => {
+                if matches!(stage, Stage::Stop | Stage::Undo) {
+                    self.undo().await?;
+                }
+                self.end().await?;
+                say!("The {name} is cancelled, and the cluster has its old data.");
+                return Ok(());
+            }
+        }
+        self.complete().await?;
+        say!(
+            "The cluster runs with its old data. Make a full backup; {}.",
+            status::next(&self.procedure)
+        );
+        Ok(())
+    }
+
+    async fn finish(&mut self) -> CtlResult<()> {
+        if self.procedure.stage == Stage::Done {
+            if primary(&self.cluster).is_none() {
+                return says(
+                    "the cluster has no primary, so the data that was set aside may still be needed",
+                    "see `gardenctl explain`",
+                );
+            }
+            if !self.approved(
+                "Are you sure you want to remove the data that was set aside on all members?",
+            )? {
+                return declined("Aborted, nothing was removed");
+            }
+            self.complete().await?;
+        }
+        self.end().await?;
+        say!("The {} is finished.", self.procedure.goal.command());
+        Ok(())
+    }
+
+    /// Carries out the stage `Finish`.
+    pub async fn end(&mut self) -> CtlResult<()> {
+        self.enter(Stage::Finish).await?;
+        super::plan::print_notes(&self.agents.all(Step::End, None).await?);
+        self.close().await
+    }
+}

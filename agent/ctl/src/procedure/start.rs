@@ -1,0 +1,204 @@
+//! The stages `Start` and `Undo`: unpark the leader, let the clients continue, and bring the standbys back.
+
+use super::commit;
+use super::run::{Run, primary};
+use crate::cluster::Cluster;
+use crate::error::CtlResult;
+use crate::say;
+use futures_util::future::join_all;
+use garden_client::procedure::{Stage, Step};
+use proto::config::Tags;
+use proto::ids::MemberName;
+use serde_json::Value;
+use std::time::Duration;
+
+/// How long the old leader may try alone after a failure. `pg_upgrade` has added to its WAL, so it would need a rewind
+/// if a standby took over.
+const HEAD_START: Duration = Duration::from_secs(10);
+
+fn follows(cluster: &Cluster, name: &MemberName) -> Option<()> {
+    let (_, record) = cluster.member(name.as_str())?;
+    let streams = record.replication_state.as_deref() == Some("streaming")
+        || Tags(record.tags.clone()).nostream();
+    (record.is_running() && (streams || cluster.leader() == Some(name))).then_some(())
+}
+
+impl Run<'_> {
+    /// Starts a member with the data that the stage calls for. Does nothing if it runs already.
+    async fn unpark(&self, name: &MemberName) -> CtlResult<()> {
+        let returns = self.procedure.back || self.procedure.stage == Stage::Undo;
+        for note in self
+            .agents
+            .ask(
+                name,
+                if returns {
+                    Step::SwitchBack
+                } else {
+                    Step::Switch
+                },
+            )
+            .await?
+            .notes
+        {
+            say!("{name}: {note}");
+        }
+        self.agents.ask(name, Step::Unpark).await.map(drop)
+    }
+
+    /// Unparks the members, and waits until they follow the leader.
+    pub async fn join(&self, names: impl Iterator<Item = &MemberName>) -> CtlResult<()> {
+        let one = |name| async move {
+            self.unpark(name).await?;
+            self.until(name, "stream", self.timeout(), |now| follows(now, name))
+                .await
+        };
+        join_all(names.map(one)).await.into_iter().collect()
+    }
+
+    /// Carries out the stage `Start`.
+    pub async fn start(&mut self) -> CtlResult<()> {
+        let chosen = self.procedure.leader.clone();
+        say!("Starting {chosen}.");
+        if self.agents.urls.contains_key(&chosen) {
+            self.unpark(&chosen).await?;
+        }
+        let leader = self.until(&chosen, "lead", self.timeout(), primary).await?;
+        let mut standbys: Vec<_> = self
+            .agents
+            .urls
+            .keys()
+            .filter(|name| **name != leader)
+            .cloned()
+            .collect();
+        // One clone alone ends sooner, and commits may be waiting for it. After `--back`, a reserve needs none.
+        standbys.sort_by_key(|name| !self.procedure.reserves.contains(name));
+        let (mut review, mut outcome) = (None, Ok(()));
+        for standby in &standbys {
+            let analyze = async {
+                if review.is_none() {
+                    review = Some(self.agents.ask(&leader, Step::Review).await);
+                }
+                std::future::pending().await
+            };
+            let resume = async {
+                match Some(standby) == standbys.first() {
+                    true => self.resume_clients(&leader).await,
+                    false => Ok(()),
+                }
+            };
+            // Neither a pooler that is down nor a failed clone may keep the other standbys away.
+            let (joined, resumed) = tokio::select! {
+                results = async { tokio::join!(self.add_standby(standby), resume) } => results,
+                never = analyze => never,
+            };
+            outcome = outcome.and(joined).and(resumed);
+            self.refresh().await?;
+            if !self.cluster.view.sync.standbys.is_empty() {
+                self.restore_strict().await?;
+            }
+        }
+        outcome?;
+        if standbys.is_empty() {
+            self.resume_clients(&leader).await?;
+        }
+        self.restore_strict().await?;
+        let review = match review {
+            Some(review) => review,
+            None => self.agents.ask(&leader, Step::Review).await,
+        };
+        review?.notes.iter().for_each(|note| say!("{note}"));
+        self.save(|next| (next.stage, next.poolers) = (Stage::Done, Value::Null))
+            .await
+    }
+
+    async fn add_standby(&self, name: &MemberName) -> CtlResult<()> {
+        self.join([name].into_iter()).await?;
+        self.report(&format!("{name} streams"));
+        let is_covered = |now: &Cluster| {
+            let is_able = crate::cluster::can_be_synchronous(now.member(name.as_str())?.1);
+            (!now.config.is_synchronous() || !is_able || !now.view.sync.standbys.is_empty())
+                .then_some(())
+        };
+        match self.procedure.strict_meanwhile {
+            Some(_) => {
+                self.until(name, "become synchronous", self.timeout(), is_covered)
+                    .await
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Gives `synchronous_mode_strict` its configured value again.
+    async fn restore_strict(&mut self) -> CtlResult<()> {
+        let strict = self.procedure.strict_meanwhile.map(|meanwhile| !meanwhile);
+        self.save_with(
+            |next| next.strict_meanwhile = None,
+            |cluster| Ok(commit::set_strict(cluster, strict)),
+        )
+        .await
+    }
+
+    async fn resume_clients(&self, leader: &MemberName) -> CtlResult<()> {
+        self.poolers().resume(self.agents.session).await?;
+        self.report(&format!("{leader} accepts clients"));
+        Ok(())
+    }
+
+    fn report(&self, event: &str) {
+        match self.stopped_at {
+            Some(at) => say!(
+                "{event}, {:.1} s after the stop.",
+                at.elapsed().as_secs_f64()
+            ),
+            None => say!("{event}."),
+        }
+    }
+
+    /// Carries out the stage `Undo`. The clients continue even if a member is missing.
+    pub async fn undo(&mut self) -> CtlResult<()> {
+        self.enter(Stage::Undo).await?;
+        say!(
+            "Starting the cluster with its old data. As after any restart, unlogged tables may be empty."
+        );
+        let record = self.cluster.view.record.as_ref();
+        let last = record.map_or(&self.procedure.origin, |entry| &entry.record.owner);
+        let this = &*self;
+        let members = join_all(self.agents.urls.keys().map(|name| async move {
+            if name != last && this.agents.urls.contains_key(last) {
+                // If it does not lead by then, the usual election decides.
+                let _ =
+                    tokio::time::timeout(HEAD_START, this.until(last, "lead", HEAD_START, primary))
+                        .await;
+            }
+            this.unpark(name).await?;
+            // Another attempt needs all members, but a broken one must not keep this attempt open.
+            let _ = this
+                .until(name, "stream", HEAD_START, |now| follows(now, name))
+                .await;
+            Ok(())
+        }));
+        let clients = async {
+            match self.until(last, "lead", self.timeout(), primary).await {
+                Ok(leader) => self.resume_clients(&leader).await,
+                // The cluster may have had no primary before the restore either.
+                Err(err) => {
+                    say!("{err}");
+                    self.poolers().resume(self.agents.session).await
+                }
+            }
+        };
+        let (members, clients) = tokio::join!(members, clients);
+        members
+            .into_iter()
+            .chain([clients])
+            .collect::<CtlResult<()>>()?;
+        // A restored copy is worth keeping. An upgrade's new directory is outdated by the first commit.
+        let stage = if self.procedure.goal.is_upgrade() {
+            Stage::Finish
+        } else {
+            Stage::Prepare
+        };
+        self.save(|next| (next.stage, next.poolers, next.stopped) = (stage, Value::Null, None))
+            .await
+    }
+}

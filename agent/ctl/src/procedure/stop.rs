@@ -1,0 +1,262 @@
+//! The stage `Stop`: parks all members, and commits. The leader stops first, so that the standbys get all its WAL.
+
+use super::commit;
+use super::run::{Run, primary};
+use crate::error::{CtlResult, says};
+use crate::poolers::Poolers;
+use crate::say;
+use futures_util::future::join_all;
+use garden_client::procedure::{ABSTENTION, Procedure, Stage, Step};
+use hyper::Method;
+use proto::ids::MemberName;
+use proto::wal::Timeline;
+use serde_json::{Value, json};
+use std::time::{Duration, Instant};
+
+/// A primary's clean shutdown waits for its standbys, so they need only a moment to report its last record.
+const RESERVE_LIMIT: Duration = Duration::from_secs(5);
+
+impl Run<'_> {
+    /// Does the slow parts of the shutdown while clients still work, and enters the stage.
+    pub async fn begin_stop(&mut self, holds: bool, back: bool) -> CtlResult<()> {
+        let session = self.agents.session;
+        if back {
+            self.reserve().await?;
+        } else {
+            self.agents.all(Step::Status, None).await?;
+        }
+        self.refresh().await?;
+        session.refresh(&mut self.cluster).await;
+        super::plan::refuse_state(&self.cluster)?;
+        let is_new = |name: &&MemberName| {
+            !self.procedure.members.contains_key(name)
+                && !self.course.without.contains(&name.to_string())
+        };
+        if let Some(name) = self.cluster.view.members.keys().find(is_new) {
+            return says(
+                format!("{name} has joined the cluster meanwhile"),
+                "stop its agent, and name it in --without",
+            );
+        }
+        if primary(&self.cluster).is_some() {
+            say!("Running checkpoints.");
+            let members = || {
+                self.cluster
+                    .members()
+                    .filter(|(name, _)| self.agents.urls.contains_key(name))
+            };
+            // The second round writes what has changed during the first. A failure only makes the shutdown longer.
+            for _ in 0..2 {
+                join_all(members().map(|(name, record)| {
+                    session.demand(name, record, Method::POST, "garden/checkpoint", None)
+                }))
+                .await;
+            }
+        }
+        let mut poolers = self.poolers();
+        if holds && poolers.is_empty() {
+            poolers = Poolers::survey(session, &self.cluster).await?;
+        }
+        self.save(|procedure| {
+            (procedure.stage, procedure.back) = (Stage::Stop, back);
+            procedure.poolers = if poolers.is_empty() {
+                Value::Null
+            } else {
+                json!(poolers)
+            };
+        })
+        .await
+    }
+
+    /// Carries out the stage, including the commit.
+    pub async fn stop(&mut self) -> CtlResult<()> {
+        self.refresh().await?;
+        let leader = self
+            .cluster
+            .view
+            .record
+            .as_ref()
+            .map(|entry| entry.record.owner.clone());
+        if self.procedure.goal.is_upgrade()
+            && !self.procedure.back
+            && leader.as_ref() != Some(&self.procedure.origin)
+        {
+            return says(
+                format!("{} is no longer the leader", self.procedure.origin),
+                "check the cluster with `gardenctl timeline`",
+            );
+        }
+        let reserve = match self.procedure.back {
+            true => Some(self.reserve().await?),
+            false => None,
+        };
+        self.agents.all(Step::Abstain, leader.as_ref()).await?;
+        say!("Stopping the cluster.");
+        self.stopped_at = Some(Instant::now());
+        match self.poolers().pause(self.agents.session).await {
+            // Commits that hang may be the very reason for going back.
+            Err(err) if self.procedure.back => say!("Clients are not held: {err}"),
+            paused => paused?,
+        }
+        if let Some(leader) = leader
+            .as_ref()
+            .filter(|name| self.agents.urls.contains_key(name))
+        {
+            self.park_leader(leader).await?;
+        }
+        match reserve {
+            Some(reserve) => self.commit_back(reserve).await,
+            None => self.commit_forward().await,
+        }
+    }
+
+    async fn park_leader(&self, leader: &MemberName) -> CtlResult<()> {
+        let renew = async {
+            loop {
+                tokio::time::sleep(ABSTENTION / 5).await;
+                // A member that is not reached may take over, and the commit is refused then.
+                let _ = tokio::time::timeout(
+                    ABSTENTION / 5,
+                    self.agents.each(Step::Abstain, Some(leader)),
+                )
+                .await;
+            }
+        };
+        tokio::select! {
+            parked = self.agents.ask(leader, Step::Park) => parked.map(drop),
+            never = renew => never,
+        }
+    }
+
+    /// Records whose old data can be the way back. `pg_upgrade --link` uses up that of the leader.
+    async fn find_reserves(&mut self) -> CtlResult<()> {
+        self.refresh().await?;
+        let Some(record) = self
+            .cluster
+            .view
+            .record
+            .as_ref()
+            .map(|entry| entry.record.clone())
+        else {
+            return says(
+                "/record has disappeared from etcd",
+                "check etcd with `gardenctl doctor`",
+            );
+        };
+        let (procedure, began) = (&self.procedure, Instant::now());
+        let mut reserves =
+            Vec::from_iter((!procedure.goal.is_upgrade()).then(|| record.owner.clone()));
+        loop {
+            for (name, report) in self.agents.all(Step::Position, Some(&record.owner)).await? {
+                let has_all = record
+                    .final_position
+                    .is_some_and(|(_, end)| report.position >= Some(end));
+                if has_all && procedure.eligible.contains(&name) {
+                    reserves.push(name);
+                }
+            }
+            if !reserves.is_empty() || procedure.eligible.iter().all(|name| *name == record.owner) {
+                return self
+                    .save(|procedure| {
+                        (procedure.reserves, procedure.stopped) = (reserves, Some(record.epoch))
+                    })
+                    .await;
+            }
+            if began.elapsed() > RESERVE_LIMIT {
+                return says(
+                    "no standby is known to have all WAL of the leader, so there would be no way back",
+                    "wait until the standbys stream",
+                );
+            }
+            tokio::time::sleep(RESERVE_LIMIT / 50).await;
+        }
+    }
+
+    async fn commit_forward(&mut self) -> CtlResult<()> {
+        if self.procedure.stopped.is_none() {
+            self.find_reserves().await?;
+        }
+        let procedure = self.procedure.clone();
+        let (origin, upgrades) = (&procedure.origin, procedure.goal.is_upgrade());
+        if upgrades {
+            say!("Running pg_upgrade on {origin}.");
+        }
+        let convert = async {
+            self.agents.ask(origin, Step::Park).await?;
+            self.agents.ask(origin, Step::Convert).await
+        };
+        let (report, _) = tokio::try_join!(convert, self.agents.all(Step::Park, Some(origin)))?;
+        let Some(identity) = report.identity else {
+            return says(
+                format!("{origin} has not identified the new data"),
+                "look at its log",
+            );
+        };
+        if upgrades {
+            say!("pg_upgrade took {:.1} s.", report.seconds);
+            self.agents.ask(origin, Step::Switch).await?;
+        }
+        self.until_unlocked().await?;
+        self.save_with(
+            |next| next.stage = Stage::Start,
+            |cluster| commit::forward(cluster, &procedure, identity),
+        )
+        .await
+    }
+
+    /// The member that leads after `--back`.
+    async fn reserve(&self) -> CtlResult<MemberName> {
+        let reports = self.agents.all(Step::Status, None).await?;
+        match self
+            .procedure
+            .reserves
+            .iter()
+            .find(|name| reports.get(name).is_some_and(|report| report.has_old))
+        {
+            Some(name) => Ok(name.clone()),
+            None => says(
+                "no member that takes part has the complete old data and its programs",
+                format!(
+                    "keep the new data with `{}`",
+                    super::status::command(self.procedure.goal)
+                ),
+            ),
+        }
+    }
+
+    async fn commit_back(&mut self, reserve: MemberName) -> CtlResult<()> {
+        let (system, strict) = (
+            self.procedure.system,
+            self.procedure.strict_meanwhile.map(|meanwhile| !meanwhile),
+        );
+        self.agents.all(Step::Park, None).await?;
+        self.until_unlocked().await?;
+        let used = self
+            .cluster
+            .view
+            .highest_timeline()
+            .unwrap_or(Timeline::FIRST);
+        let change = |next: &mut Procedure| {
+            (next.stage, next.leader, next.strict_meanwhile) =
+                (Stage::Start, reserve.clone(), None);
+            next.abandoned = next.abandoned.max(Some(used));
+        };
+        self.save_with(change, |cluster| {
+            Ok(commit::adopt(cluster, system, &reserve, strict))
+        })
+        .await
+    }
+
+    /// Waits until the key of a lost leader has expired.
+    async fn until_unlocked(&mut self) -> CtlResult<()> {
+        self.refresh().await?;
+        let Some(leader) = self.cluster.leader() else {
+            return Ok(());
+        };
+        let limit = self.cluster.config.timing.ttl() * 2;
+        self.until(leader, "release the leader lock", limit, |now| {
+            now.view.leader.is_none().then_some(())
+        })
+        .await
+    }
+}

@@ -1,0 +1,22 @@
+//! A member's part in `gardenctl upgrade` and `gardenctl restore`. Both replace the data of the whole cluster.
+//!
+//! The command decides the order of the steps, and keeps its stage in etcd. This module carries out one step at a time.
+//! It changes the data directory only while the member is parked, and to the election a parked member is a stopped
+//! agent.
+
+mod archive;
+mod config_files;
+mod directories;
+mod private;
+mod programs;
+mod rehearsal;
+mod restore;
+mod state;
+mod steps;
+mod survey;
+mod upgrade;
+mod worker;
+
+pub use state::State;
+pub use steps::{Order, position};
+pub use worker::{Progress, Worker};

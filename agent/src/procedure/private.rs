@@ -1,0 +1,204 @@
+//! A PostgreSQL server that only the agent's user can reach: no TCP port, no archiving and no background workers.
+//! It takes no part in the cluster, so the guardian does not supervise it.
+
+use super::programs::Programs;
+use super::state::create_private;
+use crate::postgres::conf::escape;
+use crate::postgres::pgdata;
+use crate::postgres::tool::Tool;
+use anyhow::{Result, bail};
+use garden_client::postgres;
+use garden_config::Credentials;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use std::fs::{self, File};
+use std::io::{Read, Seek, SeekFrom};
+use std::path::{Path, PathBuf};
+use tokio_postgres::Client;
+
+/// It only names the socket, which has a directory of its own.
+pub(super) const PORT: u16 = 50432;
+
+/// They are passed on the command line, where they also override `postgresql.auto.conf`.
+const ISOLATION: [&str; 22] = [
+    "listen_addresses=",
+    "ssl=off",
+    "synchronous_standby_names=",
+    "archive_command=",
+    "archive_cleanup_command=",
+    "recovery_end_command=",
+    "recovery_min_apply_delay=0",
+    "max_worker_processes=0",
+    "autovacuum=off",
+    "shared_buffers=256MB",
+    "huge_pages=off",
+    "logging_collector=off",
+    "log_destination=stderr",
+    "log_line_prefix=",
+    "log_statement=none",
+    "log_min_messages=warning",
+    "lc_messages=C",
+    "statement_timeout=0",
+    "idle_session_timeout=0",
+    "idle_in_transaction_session_timeout=0",
+    "max_slot_wal_keep_size=-1",
+    "default_transaction_read_only=off",
+];
+
+/// How much of the end of a log is searched, in bytes.
+const LOG_TAIL: u64 = 256 << 10;
+
+/// A private server on the data directory of `programs`.
+pub(super) struct Private {
+    pub programs: Programs,
+    /// The directory of its socket and its log.
+    pub work: PathBuf,
+    /// The member's configuration, for the libraries and limits that the data needs.
+    pub config_file: PathBuf,
+}
+
+impl Private {
+    /// The options for `pg_ctl -o`, quoted for its shell.
+    pub async fn options(&self, more: &[&str]) -> Result<String> {
+        create_private(&self.work)?;
+        fs::write(self.work.join("hba"), "local all all trust\n")?;
+        fs::write(self.work.join("ident"), "")?;
+        let paths = [
+            ("config_file", self.config_file.clone()),
+            ("data_directory", self.programs.ctx.data_dir()),
+            ("hba_file", self.work.join("hba")),
+            ("ident_file", self.work.join("ident")),
+            ("external_pid_file", self.work.join("pid")),
+            ("unix_socket_directories", self.work.clone()),
+        ];
+        let mut all = Vec::from(paths.map(|(name, path)| format!("{name}={}", path.display())));
+        all.push(format!("port={PORT}"));
+        all.push(match self.programs.ctx.major_version().await? {
+            // Debian's directory for statistics would be shared with the running server.
+            ..15 => "stats_temp_directory=pg_stat_tmp".into(),
+            _ => "archive_library=".into(),
+        });
+        all.extend(ISOLATION.iter().chain(more).map(ToString::to_string));
+        let quoted: Vec<_> = all
+            .iter()
+            .map(|setting| format!("-c '{}'", setting.replace('\'', r"'\''")))
+            .collect();
+        Ok(quoted.join(" "))
+    }
+
+    /// Adds lines to the configuration, which `postgresql.auto.conf` may still override.
+    pub fn with_defaults(mut self, lines: &str) -> Result<Self> {
+        create_private(&self.work)?;
+        let included = std::mem::replace(&mut self.config_file, self.work.join("postgresql.conf"));
+        let include = format!(
+            "include_if_exists '{}'",
+            escape(&included.to_string_lossy())
+        );
+        fs::write(&self.config_file, format!("{include}\n{lines}\n"))?;
+        Ok(self)
+    }
+
+    pub fn is_running(&self) -> bool {
+        pgdata::running_postmaster(&self.programs.ctx.data_dir()).is_some()
+    }
+
+    /// Starts the server unless it runs, and waits until any recovery has ended.
+    pub async fn start(&self, more: &[&str]) -> Result<()> {
+        let (programs, dir, log) = (
+            &self.programs,
+            self.programs.ctx.data_dir(),
+            self.work.join("log"),
+        );
+        let mut started = Ok(());
+        if !self.is_running() {
+            let options = self.options(more).await?;
+            fs::write(&log, "")?;
+            let start = programs.tool("pg_ctl", &["start", "-w", "-o", &options, "-D"]);
+            // `pg_ctl` also fails if the start only takes long.
+            started = programs
+                .run(start.arg(&dir).arg("-l").arg(&log))
+                .await
+                .map(drop);
+        }
+        while self.is_running() {
+            let file = pgdata::read_postmaster_pid(&dir).ok().flatten();
+            if file
+                .and_then(|file| file.status)
+                .is_some_and(|status| status.trim() == "ready")
+            {
+                return Ok(());
+            }
+            if let Some(file) = self.logged("restored log file ").pop() {
+                programs.doing(format!("replaying {file}"));
+            }
+            programs.pause().await?;
+        }
+        let cause = [self.logged("PANIC:"), self.logged("FATAL:")].concat();
+        if cause.is_empty() {
+            started?;
+        }
+        bail!(
+            "PostgreSQL has stopped: {} (see {})",
+            cause.join("; "),
+            log.display()
+        )
+    }
+
+    /// What follows `mark` in the last lines of the log that contain it.
+    pub fn logged(&self, mark: &str) -> Vec<String> {
+        let text = tail(&self.work.join("log"));
+        text.lines()
+            .filter_map(|line| Some(line.split_once(mark)?.1.trim().to_owned()))
+            .collect()
+    }
+
+    /// Stops the server, if one runs. It may be left from an agent that was killed.
+    pub async fn stop(&self) -> Result<()> {
+        if let Some(pid) = pgdata::running_postmaster(&self.programs.ctx.data_dir()) {
+            // An error means that the process has just ended.
+            let _ = kill(Pid::from_raw(pid), Signal::SIGINT);
+        }
+        while self.is_running() {
+            self.programs.pause().await?;
+        }
+        Ok(())
+    }
+
+    /// Stops the server, and removes its data directory.
+    pub async fn discard(&self) -> Result<()> {
+        self.stop().await?;
+        super::directories::remove(&self.programs.ctx.data_dir())
+    }
+
+    pub async fn connect(&self, user: &str) -> Result<Client> {
+        let credentials = Credentials {
+            username: Some(user.to_owned()),
+            ..Credentials::default()
+        };
+        let hosts = [self.work.to_string_lossy().into_owned()];
+        Ok(postgres::direct(&hosts, PORT, "template1", &credentials).await?)
+    }
+
+    /// `psql`, connected to this server.
+    pub fn psql(&self, user: &str) -> Tool {
+        let port = PORT.to_string();
+        self.programs
+            .tool(
+                "psql",
+                &["-Xq", "-d", "postgres", "-U", user, "-p", &port, "-h"],
+            )
+            .arg(&self.work)
+    }
+}
+
+/// The end of a file; empty if it cannot be read.
+pub(super) fn tail(path: &Path) -> String {
+    let read = || -> std::io::Result<Vec<u8>> {
+        let (mut file, mut bytes) = (File::open(path)?, Vec::new());
+        file.seek(SeekFrom::Start(
+            file.metadata()?.len().saturating_sub(LOG_TAIL),
+        ))?;
+        file.read_to_end(&mut bytes).map(|_| bytes)
+    };
+    String::from_utf8_lossy(&read().unwrap_or_default()).into_owned()
+}

@@ -1,0 +1,117 @@
+//! Tries an upgrade on scratch clusters. `pg_upgrade --check` is not enough: it accepts a view on a catalog column that
+//! the new version lacks, and it says nothing about the time.
+
+use super::private::Private;
+use super::programs::Programs;
+use super::state::{State, create_private};
+use super::{directories, upgrade};
+use crate::postgres::connect::{self, Role};
+use crate::postgres::upkeep;
+use anyhow::{Context, Result};
+use garden_client::procedure::Report;
+
+/// The libraries of C functions that `initdb` has not created.
+const LIBRARIES: &str = "SELECT DISTINCT format('LOAD %L', probin) FROM pg_proc WHERE probin IS NOT NULL AND oid >= 16384";
+
+/// A scratch server's data is thrown away.
+const SCRATCH: [&str; 2] = ["fsync=off", "archive_mode=off"];
+
+/// Starts the new version with this member's settings and libraries. A primary also upgrades a copy of its schema.
+pub(super) async fn rehearse(
+    programs: &Programs,
+    state: &mut State,
+    primary: bool,
+    report: &mut Report,
+) -> Result<()> {
+    state.initdb = upgrade::initdb_options(programs).await?;
+    create_private(&state.work())?;
+    let old = upgrade::server(programs, state, &state.old, &state.work().join("old"));
+    let new = upgrade::server(programs, state, &state.new, &state.work().join("new"));
+    let work = async {
+        old.discard().await?;
+        load_libraries(programs, state, &new).await?;
+        if primary {
+            report
+                .notes
+                .extend(copy_schema(programs, state, &old).await?);
+            report.seconds = upgrade::pg_upgrade(&old, &new, state).await?;
+        }
+        Ok(())
+    };
+    let result = work.await;
+    let (first, second) = (old.stop().await, new.stop().await);
+    first.and(second)?;
+    directories::remove(&state.work())?;
+    result
+}
+
+async fn start_new(server: &Private, state: &State) -> Result<()> {
+    upgrade::initdb(server, state, &["--no-sync"]).await?;
+    upgrade::copy_altered_settings(state, server)?;
+    server.start(&SCRATCH).await
+}
+
+async fn load_libraries(programs: &Programs, state: &State, new: &Private) -> Result<()> {
+    start_new(new, state).await.map_err(|err| {
+        let copy = new.programs.ctx.data_dir().display().to_string();
+        let unknown = new
+            .logged("unrecognized configuration parameter ")
+            .join(", ");
+        match unknown.is_empty() {
+            true => err.context("the new version does not start with this member's settings"),
+            false => anyhow::anyhow!(
+                "remove the parameters that the new version lacks ({})",
+                unknown.replace(&copy, &state.old.data_dir.to_string_lossy())
+            ),
+        }
+    })?;
+    let client = new.connect(upgrade::install_user(state)?).await?;
+    for (database, load) in upkeep::texts_of_all(&programs.ctx, LIBRARIES)
+        .await
+        .map_err(anyhow::Error::from_boxed)?
+    {
+        let loaded = client.batch_execute(&load).await;
+        loaded.with_context(|| {
+            format!("install the extensions of database {database} for the new version")
+        })?;
+    }
+    new.stop().await
+}
+
+/// Returns a note if some object could not be copied, since the rehearsal then does not cover it.
+async fn copy_schema(programs: &Programs, state: &State, old: &Private) -> Result<Option<String>> {
+    let (ctx, file, user) = (
+        &programs.ctx,
+        state.work().join("schema.sql"),
+        upgrade::install_user(state)?,
+    );
+    start_new(old, state).await?;
+    programs.doing("copying the schema");
+    let source = connect::local_conninfo(ctx).await?;
+    let args = [
+        "--schema-only",
+        "--no-role-passwords",
+        "--no-subscriptions",
+        "--no-tablespaces",
+        "--lock-wait-timeout=60000",
+        "-w",
+        "-d",
+        &source,
+        "-f",
+    ];
+    let login = connect::environment(&ctx.config().postgresql, Role::Superuser);
+    programs
+        .run(programs.tool("pg_dumpall", &args).arg(&file).envs(login))
+        .await?;
+    let output = programs.run(old.psql(user).arg("-f").arg(&file)).await?;
+    old.stop().await?;
+    let (errors, expected) = (
+        String::from_utf8_lossy(&output.stderr),
+        format!("role \"{user}\" already exists"),
+    );
+    let error = errors
+        .lines()
+        .filter_map(|line| Some(line.split_once("ERROR:")?.1.trim()))
+        .find(|error| *error != expected);
+    Ok(error.map(|error| format!("The rehearsal covers only a part of the schema: {error}.")))
+}

@@ -1,0 +1,231 @@
+//! Carries out the steps that change this member's files or take long.
+
+use super::programs::Programs;
+use super::state::State;
+use super::{archive, config_files, directories, restore, survey, upgrade};
+use crate::postgres::{PgContext, connect, upkeep};
+use anyhow::{Context, Result, bail, ensure};
+use garden_client::procedure::{Goal, Procedure, Report, Step};
+use garden_config::{Loader, LocalConfig};
+use proto::wal::Lsn;
+
+const OUTDATED_EXTENSIONS: &str = "SELECT format('ALTER EXTENSION %I UPDATE', name) FROM pg_available_extensions \
+    WHERE installed_version <> default_version";
+
+const POSITION: &str = "SELECT (GREATEST(pg_catalog.pg_last_wal_receive_lsn(), pg_catalog.pg_last_wal_replay_lsn()) \
+    - '0/0')::bigint WHERE pg_catalog.pg_is_in_recovery()";
+
+/// A step that `/procedure` allows, with what it needs.
+pub struct Order {
+    /// The step.
+    pub step: Step,
+    /// `None` for [`Step::Survey`].
+    pub procedure: Option<Procedure>,
+    /// The names of the members that have a key.
+    pub members: Vec<String>,
+    /// Finds the paths in force, which a step may change.
+    pub loader: Loader,
+    /// This process runs no HA loop.
+    pub parked: bool,
+}
+
+/// The end of the WAL on this standby's disk; `None` if no standby responds.
+pub async fn position(ctx: &PgContext) -> Option<Lsn> {
+    let row = connect::superuser(ctx)
+        .await
+        .ok()?
+        .query_one(POSITION, &[])
+        .await
+        .ok()?;
+    u64::try_from(row.try_get::<_, i64>(0).ok()?).ok().map(Lsn)
+}
+
+pub(super) async fn carry_out(programs: &Programs, order: &Order) -> Result<Report> {
+    let local = order.loader.load()?;
+    let procedure = match (order.step, &order.procedure) {
+        (Step::Survey(goal), _) => {
+            return survey::survey(programs, &local, goal, &order.members).await;
+        }
+        (_, procedure) => procedure.as_ref().context("no procedure is in progress")?,
+    };
+    let data_dir = local.data_dir().context("postgresql.data_dir is not set")?;
+    match (State::read(&data_dir)?, order.step) {
+        (Some(state), _) if state.id == procedure.id => {
+            return with_state(programs, order, procedure, &local, state).await;
+        }
+        (None, Step::Begin) => begin(programs, procedure).await?,
+        // The member has not begun, has ended already, or was replaced.
+        (None, Step::Switch | Step::SwitchBack | Step::Unpark | Step::End) => {}
+        _ => bail!(
+            "it was replaced during this {}: stop its agent, and name it in --without",
+            procedure.goal.command()
+        ),
+    }
+    Ok(Report::default())
+}
+
+async fn begin(programs: &Programs, procedure: &Procedure) -> Result<()> {
+    let mut state = survey::planned(programs, procedure.goal).await?;
+    // From here on, these directories count as the procedure's own, and its end removes them.
+    let obstacles = survey::paths(&state);
+    ensure!(obstacles.is_empty(), "{}", obstacles.join("; "));
+    let host = |url: &String| {
+        Some(
+            url.parse::<hyper::Uri>()
+                .ok()?
+                .host()?
+                .trim_matches(['[', ']'])
+                .to_owned(),
+        )
+    };
+    state.hosts = procedure.members.values().filter_map(host).collect();
+    state.id = procedure.id;
+    state.use_paths(false)
+}
+
+async fn with_state(
+    programs: &Programs,
+    order: &Order,
+    procedure: &Procedure,
+    local: &LocalConfig,
+    mut state: State,
+) -> Result<Report> {
+    let state = &mut state;
+    match (order.step, order.parked, procedure.goal) {
+        (Step::Begin, false, _) => state.use_paths(false)?,
+        (Step::Status, ..) => {
+            return Ok(Report {
+                has_old: directories::has_old(state),
+                ..Report::default()
+            });
+        }
+        (Step::Room(bytes), ..) => survey::room(state, bytes)?,
+        (Step::Archive, false, _) => archive::catch_up(programs).await?,
+        (Step::Create, false, Goal::Upgrade(_)) => upgrade::create(programs, state).await?,
+        (Step::Create, false, Goal::Restore(time)) => {
+            return restore::create(programs, state, time, procedure.system).await;
+        }
+        (Step::Seal, false, Goal::Restore(_)) => restore::seal(programs, state).await?,
+        (Step::Convert, true, Goal::Upgrade(_)) => return upgrade::convert(programs, state).await,
+        (Step::Convert, true, Goal::Restore(_)) => return restore::convert(state),
+        (Step::Switch, true, _) => switch(programs, procedure, state).await?,
+        (Step::SwitchBack, true, _) => return switch_back(programs, procedure, state).await,
+        (Step::Switch, false, _) if state.switched => {}
+        (Step::SwitchBack, false, _) if !state.switched => {}
+        (Step::Park, ..) | (Step::Unpark, false, _) => {}
+        (Step::Unpark, true, _) => {
+            state.parked = false;
+            state.save()?;
+        }
+        (Step::Review, false, _) => return review(programs).await,
+        (Step::End, false, _) => {
+            upgrade::server(programs, state, &state.new, &state.staging())
+                .stop()
+                .await?;
+            let notes = local.outdated_paths().to_vec();
+            directories::end(state, !notes.is_empty())?;
+            return Ok(Report {
+                notes,
+                ..Report::default()
+            });
+        }
+        (_, true, _) => bail!("it is parked"),
+        (_, false, _) => bail!("it is not parked"),
+    }
+    Ok(Report::default())
+}
+
+async fn switch(programs: &Programs, procedure: &Procedure, state: &mut State) -> Result<()> {
+    if procedure.origin.as_str() != programs.ctx.config().name {
+        // This member may have been the leader when the preparation began.
+        directories::remove(&state.staging())?;
+    }
+    if !state.switched {
+        config_files::into_config_dir(state)?;
+    }
+    directories::switch(state)?;
+    // Only the leader switches before the commit, where a failure of the command still leads back.
+    if procedure.stage == garden_client::procedure::Stage::Stop {
+        new_archive(programs, state).await?;
+    }
+    Ok(())
+}
+
+async fn switch_back(
+    programs: &Programs,
+    procedure: &Procedure,
+    state: &mut State,
+) -> Result<Report> {
+    let (me, upgrades) = (
+        programs.ctx.config().name.clone(),
+        procedure.goal.is_upgrade(),
+    );
+    upgrade::stop_servers(programs, state).await?;
+    directories::switch_back(
+        state,
+        upgrades && procedure.back && procedure.origin.as_str() == me,
+    )?;
+    if let Some(timeline) = procedure.abandoned.filter(|_| !upgrades) {
+        restore::promote_above(&state.old.data_dir, timeline)?;
+    }
+    let mut report = Report::default();
+    if upgrades && procedure.leader.as_str() == me && (procedure.back || state.abandoned().exists())
+    {
+        // A broken archive must not close the way back.
+        report.notes.extend(
+            new_archive(programs, state)
+                .await
+                .err()
+                .map(|err| format!("{err:#}")),
+        );
+    }
+    Ok(report)
+}
+
+/// Runs `garden.new_archive` for the data directory in force.
+async fn new_archive(programs: &Programs, state: &State) -> Result<()> {
+    let (config, layout) = (programs.ctx.config(), state.layouts().to);
+    let Some(command) = &config.commands.new_archive else {
+        return Ok(());
+    };
+    let programs = programs.at(&layout, &layout.data_dir);
+    let version = programs.ctx.major_version().await?.to_string();
+    programs.doing("running garden.new_archive");
+    programs
+        .run_command(command, ("PG_VERSION", &version))
+        .await
+        .map(drop)
+        .context("garden.new_archive has failed")
+}
+
+async fn review(programs: &Programs) -> Result<Report> {
+    programs.doing("running ANALYZE");
+    let analyzed = programs
+        .cancel
+        .run_until_cancelled(upkeep::analyze(&programs.ctx))
+        .await
+        .context("the step was cancelled")?;
+    let mut notes = Vec::from_iter(
+        analyzed
+            .err()
+            .map(|why| format!("ANALYZE has failed: {why}.")),
+    );
+    let outdated = upkeep::texts_of_all(&programs.ctx, OUTDATED_EXTENSIONS)
+        .await
+        .map_err(anyhow::Error::from_boxed)?;
+    notes.extend(
+        outdated
+            .iter()
+            .map(|(database, command)| format!("In database {database}, run: {command}")),
+    );
+    notes.extend(
+        archive::catch_up(programs)
+            .await
+            .err()
+            .map(|err| format!("Warning: {err:#}.")),
+    );
+    Ok(Report {
+        notes,
+        ..Report::default()
+    })
+}

@@ -1,0 +1,300 @@
+//! Finds what would make a procedure fail on this member, before anything stops.
+
+use super::programs::Programs;
+use super::state::State;
+use super::{archive, directories, rehearsal};
+use crate::postgres::{connect, pgdata, upkeep};
+use anyhow::{Context, Result, ensure};
+use garden_client::procedure::{Goal, Report};
+use garden_config::layout::{Layout, Move};
+use garden_config::{AgentConfig, LocalConfig, ReplicaMethod};
+use nix::unistd::{AccessFlags, access};
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use tokio_postgres::Client;
+
+/// The longest directory whose sockets fit into `sockaddr_un`, in bytes.
+const SOCKET_DIR_MAX: usize = 92;
+
+/// What `pg_upgrade` refuses or loses, and a copy of the schema does not show.
+const UPGRADE_OBSTACLES: &str = "
+    SELECT format('commit or roll back the prepared transaction %L', gid) FROM pg_prepared_xacts
+    UNION ALL SELECT format('database %I accepts no connections: allow them, or drop it', datname) FROM pg_database
+        WHERE datname <> 'template0' AND (NOT datallowconn OR datconnlimit = -2)
+    UNION ALL SELECT format('before version 17, pg_upgrade loses the position of subscription %I: drop it first', subname)
+        FROM pg_subscription WHERE current_setting('server_version_num')::int < 170000";
+
+/// Physical replication clients, which cannot follow the new data unless they are members.
+const FOLLOWERS: &str =
+    "SELECT r.application_name FROM pg_stat_replication r JOIN pg_stat_activity a USING (pid)
+    WHERE a.datname IS NULL AND r.state IN ('streaming', 'catchup')";
+
+const SLOTS: &str = "SELECT slot_name::text FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary";
+
+/// The paths before and after the procedure.
+pub(super) async fn planned(programs: &Programs, goal: Goal) -> Result<State> {
+    let old = Layout::of(&programs.ctx.config().postgresql);
+    let Goal::Upgrade(to) = goal else {
+        return Ok(State::new(old.clone(), old));
+    };
+    let from = programs.ctx.major_version().await?;
+    ensure!(from < to, "it runs PostgreSQL {from} already");
+    let new = old.renumbered(from, to);
+    let bin_dir = new.bin_dir.as_ref().filter(|_| new.bin_dir != old.bin_dir).with_context(|| {
+        format!("set postgresql.bin_dir to a path with a directory that is named after the version, such as /usr/lib/postgresql/{from}/bin")
+    })?;
+    let installed = programs
+        .at(&new, &new.data_dir)
+        .ctx
+        .major_version()
+        .await
+        .ok();
+    ensure!(
+        installed == Some(to),
+        "install PostgreSQL {to}: its programs are not in {}",
+        bin_dir.display()
+    );
+    Ok(State::new(old, new))
+}
+
+/// Fails unless the data directory's file system can take `bytes` more.
+pub(super) fn room(state: &State, bytes: u64) -> Result<()> {
+    let dir = existing(&state.old.data_dir);
+    ensure!(
+        pgdata::has_room(dir, bytes)?,
+        "{} lacks room for {} MB of new data beside the old, and a reserve of 5%",
+        dir.display(),
+        bytes >> 20
+    );
+    Ok(())
+}
+
+/// Checks this member. `members` are the names of all members.
+pub(super) async fn survey(
+    programs: &Programs,
+    local: &LocalConfig,
+    goal: Goal,
+    members: &[String],
+) -> Result<Report> {
+    let mut state = planned(programs, goal).await?;
+    let mut report = Report {
+        bytes: directories::size(&state.old.data_dir),
+        obstacles: paths(&state),
+        ..Report::default()
+    };
+    report
+        .obstacles
+        .extend(settings(&programs.ctx.config(), local, &state, goal)?);
+    let primary = match connect::superuser_to(&programs.ctx, None, "garden-agent procedure").await {
+        Ok(client) => server(programs, &client, &state, members, &mut report).await?,
+        // A restore must also work when no server starts any more.
+        Err(_) if !goal.is_upgrade() => false,
+        Err(err) => return Err(err).context("PostgreSQL does not accept the agent"),
+    };
+    let copied = if primary && goal.is_upgrade() {
+        0
+    } else {
+        report.bytes
+    };
+    report
+        .obstacles
+        .extend(room(&state, copied).err().map(|err| format!("{err:#}")));
+    if goal.is_upgrade() && report.obstacles.is_empty() {
+        let moved = Move {
+            from: state.old.clone(),
+            to: state.new.clone(),
+        };
+        let shown = moved
+            .changes()
+            .filter(|(key, _, to)| *key != "config_dir" || *to != state.new.data_dir);
+        report
+            .notes
+            .extend(shown.map(|(key, _, to)| format!("{key} becomes {}.", to.display())));
+        rehearsal::rehearse(programs, &mut state, primary, &mut report)
+            .await
+            .context("the rehearsal has failed")?;
+    }
+    Ok(report)
+}
+
+fn existing(path: &Path) -> &Path {
+    path.ancestors().find(|dir| dir.exists()).unwrap_or(path)
+}
+
+/// What keeps the directories from being exchanged by renaming them.
+pub(super) fn paths(state: &State) -> Vec<String> {
+    let (old, new) = (&state.old, &state.new);
+    let has_entries =
+        |dir: &Path| fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some());
+    let device = |path: &Path| fs::metadata(existing(path)).map(|meta| meta.dev()).ok();
+    let mut found = Vec::new();
+    let mut refuse = |wrong: bool, path: &Path, why: &str| {
+        let text = format!("{} {why}", path.display());
+        if wrong && !found.contains(&text) {
+            found.push(text);
+        }
+    };
+    let data = &old.data_dir;
+    let is_fixed = data.is_symlink() || device(data) != device(&state.before());
+    refuse(
+        is_fixed,
+        data,
+        "is a mount point or a symbolic link, so it cannot be renamed",
+    );
+    refuse(
+        has_entries(&data.join("pg_tblspc")),
+        data,
+        "has tablespaces, which are not supported",
+    );
+    refuse(
+        data.join("pg_wal").is_symlink(),
+        data,
+        "has a separate WAL directory, which is not supported",
+    );
+    refuse(
+        device(&state.before()) != device(&new.data_dir) && !is_fixed,
+        &new.data_dir,
+        "would be on another file system",
+    );
+    refuse(
+        state.work().as_os_str().len() > SOCKET_DIR_MAX,
+        &state.work(),
+        "is too long a path for a socket",
+    );
+    let mut created = vec![state.staging(), state.before(), state.abandoned()];
+    for (from, to) in [(data, &new.data_dir), (&old.config_dir, &new.config_dir)] {
+        if from != to {
+            created.push(to.clone());
+        }
+    }
+    for dir in &created {
+        refuse(
+            dir.exists(),
+            dir,
+            "exists: move it away, or remove it if it is not needed",
+        );
+        let parent = existing(dir);
+        refuse(
+            access(parent, AccessFlags::W_OK).is_err(),
+            parent,
+            "must be writable for the agent",
+        );
+    }
+    found
+}
+
+fn settings(
+    config: &AgentConfig,
+    local: &LocalConfig,
+    state: &State,
+    goal: Goal,
+) -> Result<Vec<String>> {
+    // Parking restarts the agent, which then reads these files.
+    let (in_files, _) = local.effective(&serde_json::Map::new())?;
+    let mut found = Vec::new();
+    if Layout::of(&in_files.postgresql) != state.old || in_files.commands != config.commands {
+        found.push(
+            "the agent's configuration files have changed: run `gardenctl reload`".to_owned(),
+        );
+    } else if !goal.is_upgrade()
+        && !config
+            .commands
+            .restore_method
+            .as_ref()
+            .is_some_and(|method| method.reveal().contains("DATA_DIR"))
+    {
+        found.push("set garden.restore_method to a command that restores a backup from before $TARGET_TIME into $DATA_DIR".to_owned());
+    }
+    if State::read(&state.old.data_dir)?.is_some() {
+        found.push(format!(
+            "an earlier upgrade or restore has left {}.garden/procedure.json: remove it",
+            state.old.data_dir.display()
+        ));
+    }
+    if goal.is_upgrade() {
+        found.extend(local.outdated_paths().iter().cloned());
+        let is_debians = |method: &ReplicaMethod| matches!(method, ReplicaMethod::Custom(custom) if custom.command.iter().any(|word| word.ends_with("pg_clonecluster_patroni")));
+        if config
+            .postgresql
+            .create_replica_methods
+            .iter()
+            .any(is_debians)
+        {
+            found.push("Debian's clone script is tied to the version in the cluster's name: remove postgresql.create_replica_method, and reload".to_owned());
+        }
+    }
+    Ok(found)
+}
+
+async fn texts(client: &Client, query: &str) -> Result<Vec<String>> {
+    Ok(client
+        .query(query, &[])
+        .await?
+        .iter()
+        .map(|row| row.try_get(0))
+        .collect::<Result<_, _>>()?)
+}
+
+/// Checks the running server, and returns whether it is a primary.
+async fn server(
+    programs: &Programs,
+    client: &Client,
+    state: &State,
+    members: &[String],
+    report: &mut Report,
+) -> Result<bool> {
+    client.batch_execute(upkeep::SAFE_PATH).await?;
+    let query = format!(
+        "SELECT NOT pg_is_in_recovery(), {}, current_setting('archive_command')",
+        archive::ARCHIVES
+    );
+    let row = client.query_one(&query, &[]).await?;
+    let (primary, archives, command): (bool, bool, String) =
+        (row.try_get(0)?, row.try_get(1)?, row.try_get(2)?);
+    let (config, upgrades) = (programs.ctx.config(), state.old != state.new);
+    for name in texts(client, FOLLOWERS)
+        .await?
+        .iter()
+        .filter(|name| !members.contains(name))
+    {
+        match upgrades {
+            true => report.obstacles.push(format!("{name} replicates from it and is no member: stop it, and create it again afterwards")),
+            false => report.notes.push(format!("{name} replicates from it and is no member; create it again afterwards.")),
+        }
+    }
+    if primary {
+        report.lost_slots = texts(client, SLOTS).await?;
+    }
+    if !upgrades {
+        return Ok(primary);
+    }
+    if primary {
+        report
+            .obstacles
+            .extend(texts(client, UPGRADE_OBSTACLES).await?);
+    }
+    if programs.ctx.major_version().await? >= 17 {
+        let kept = report.lost_slots.drain(..);
+        report.notes.extend(kept.map(|slot| format!("The consumer of slot {slot} must be connected and caught up, or the upgrade goes back.")));
+    }
+    if archives && config.commands.new_archive.is_none() {
+        report.obstacles.push("the names of WAL files begin again after an upgrade: set garden.new_archive to a command that prepares the archive".to_owned());
+    }
+    let old = state.old.data_dir.to_string_lossy();
+    if state.old.data_dir != state.new.data_dir {
+        if archives && command.contains("pgbackrest") && !command.contains("PWD") {
+            report.obstacles.push("the data directory will move: add --pg1-path=$PWD to pgBackRest's archive_command and restore_command".to_owned());
+        }
+        let names_it = |text: &str| text.contains(&format!("{old}/"));
+        let fixed = config
+            .postgresql
+            .parameters
+            .iter()
+            .filter(|(_, value)| value.as_str().is_some_and(names_it));
+        report.obstacles.extend(fixed.map(|(name, _)| {
+            format!("the data directory will move: give parameter {name} a relative path")
+        }));
+    }
+    Ok(primary)
+}
