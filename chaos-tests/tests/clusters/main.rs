@@ -21,6 +21,7 @@ mod pages;
 mod patroni;
 mod pause;
 mod poolers;
+mod procedures;
 mod quiet_lease;
 mod random;
 mod relay;

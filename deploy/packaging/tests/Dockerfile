@@ -3,6 +3,6 @@ FROM gardenos/test-systemd:1
 SHELL ["/bin/bash", "-o", "pipefail", "-ec"]
 # hadolint ignore=DL3008,DL3009
 RUN apt-get update; \
-    DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends rpm
+    DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends pgbackrest rpm
 # These would change settings of the kernel, which belongs to the machine that runs the test.
 RUN systemctl mask systemd-sysctl.service systemd-binfmt.service

@@ -1,11 +1,11 @@
 # shellcheck shell=bash
-# What test-pages and test-debian share: hosts with systemd in containers, and the commands of the pages. The host nodeN
+# What the tests of the pages share: hosts with systemd in containers, and the commands of the pages. The host nodeN
 # has the address 10.0.0.N, as on the pages, in a network that has no route to or from this machine.
 # shellcheck source=deploy/lib/common.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../../lib/common.sh"
 # shellcheck source=deploy/lib/docker.sh
 source "$project/deploy/lib/docker.sh"
-network=garden-hosts-$$ nodes=() arguments=() built=$project/target/release
+network=garden-hosts-$$ nodes=() arguments=() mounts=() password=only-for-this-test built=$project/target/release
 
 while [ $# -gt 0 ]; do
     case $1 in
@@ -110,7 +110,7 @@ start_hosts() {
         docker run --detach --name "$network-$node" --hostname "$node" --network "$network" --ip "10.0.0.${node#node}" \
             --cap-add ALL --cap-drop SYS_RESOURCE --security-opt seccomp=unconfined --security-opt apparmor=unconfined \
             --security-opt systempaths=unconfined --cgroupns private --tmpfs /run --tmpfs /run/lock --tmpfs /tmp \
-            "${memory[@]}" --env container=docker "$image" >/dev/null
+            "${memory[@]}" "${mounts[@]}" --env container=docker "$image" >/dev/null
         nodes+=("$node")
         docker cp -q "$work/garden-agent_1.deb" "$network-$node:/root"
         # Not every engine lets a container raise limits. The drop-in applies to all units garden-*.
@@ -161,4 +161,23 @@ on_all() {
         jobs+=($!)
     done
     for job in "${jobs[@]}"; do wait "$job"; done
+}
+
+# hand_out NODE...: copies the certificates to the nodes, where the pages use scp.
+hand_out() {
+    local node
+    for node in "$@"; do
+        on node1 tar -c "certs/$node" | docker exec -i "$network-$node" tar -C /root -x
+    done
+}
+
+# edit_example NODE: changes the marked lines, and no others.
+edit_example() {
+    on "$1" sed -i "/CHANGE/ { s/^name: node1/name: $1/; s/connect_address: 10.0.0.1/connect_address: 10.0.0.${1#node}/
+        s/CHANGE-ME/$password/ }" patroni.yml
+}
+
+make_certificates() {
+    typed node1 "$(block how-to/install.md '2. Make')"
+    hand_out node2 node3
 }

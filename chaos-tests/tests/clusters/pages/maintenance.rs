@@ -13,7 +13,7 @@ use std::time::Instant;
 
 const PARAMETERS: &str = "docs/how-to/change-parameters.md";
 const PASSWORDS: &str = "docs/how-to/rotate-passwords.md";
-const MAJOR: &str = "docs/how-to/major-upgrade.md";
+const MAJOR: &str = "docs/how-to/major-upgrade-by-hand.md";
 
 /// The pages that the tests of this file run.
 pub const PAGES: [&str; 3] = [PARAMETERS, PASSWORDS, MAJOR];

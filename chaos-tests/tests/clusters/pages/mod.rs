@@ -23,6 +23,8 @@ use std::time::Duration;
 
 /// The pages whose commands run in the cluster of the demo.
 const DEMO: [&str; 2] = ["README.md", "docs/tutorial/first-cluster.md"];
+/// The page that continues with the backups of [`RESTORE`].
+const RESTORE_BY_HAND: &str = "docs/how-to/restore-by-hand.md";
 /// The page that needs backups.
 const RESTORE: &str = "docs/how-to/restore-from-backup.md";
 /// The production stack runs in containers. `deploy/gardenos-prod/test` tests it.
@@ -136,7 +138,10 @@ fn the_commands_of_the_how_to_pages_work() {
         for entry in std::fs::read_dir(root().join("docs/how-to"))? {
             pages.push(format!("docs/how-to/{}", entry?.file_name().display()));
         }
-        pages.retain(|name| name != RESTORE && !CONTAINERS.contains(&name.as_str()));
+        pages.retain(|name| {
+            ![RESTORE, RESTORE_BY_HAND].contains(&name.as_str())
+                && !CONTAINERS.contains(&name.as_str())
+        });
         pages.retain(|name| !maintenance::PAGES.contains(&name.as_str()));
         pages.extend(["docs/migrating-from-patroni.md", "docs/upgrading.md"].map(str::to_owned));
         pages.sort();
@@ -202,15 +207,18 @@ fn the_commands_of_the_restore_page_bring_back_what_was_lost() {
     cluster_test("restore_page", async {
         let cluster = Builder::from_environment()?.quick().start().await?;
         cluster.settle(BOOTSTRAP_LIMIT).await?;
-        restore(&cluster).await
+        let mut host = Host::new(&cluster)?;
+        restore(&mut host, RESTORE, "restore --to").await?;
+        restore(&mut host, RESTORE_BY_HAND, "systemctl stop").await
     });
 }
 
-async fn restore(cluster: &Cluster) -> Result<()> {
-    let mut host = Host::new(cluster)?;
+/// Runs a page, and drops a table before the block that contains `first`.
+async fn restore(host: &mut Host<'_>, name: &str, first: &str) -> Result<()> {
+    let cluster = host.cluster;
     let mut moment = None;
-    for mut block in page(RESTORE)? {
-        if moment.is_none() && block.text.contains("systemctl stop") {
+    for mut block in page(name)? {
+        if moment.is_none() && block.text.contains(first) {
             moment = Some(lose_a_table(cluster).await?);
         }
         if let Some(moment) = &moment {
@@ -218,7 +226,7 @@ async fn restore(cluster: &Cluster) -> Result<()> {
         }
         match block.language.as_str() {
             "sh" => host.run(&block).await?,
-            _ => write(&host, &block)?,
+            _ => write(host, &block)?,
         }
         if moment.is_none() {
             cluster.settle(SETTLE_LIMIT).await?;
@@ -247,7 +255,7 @@ async fn lose_a_table(cluster: &Cluster) -> Result<String> {
     let settled = cluster.settle(SETTLE_LIMIT).await?;
     let leader = cluster.member(settled.leader)?;
     leader
-        .sql("CREATE TABLE orders AS SELECT generate_series(1, 1000) AS n")
+        .sql("DROP TABLE IF EXISTS orders; CREATE TABLE orders AS SELECT generate_series(1, 1000) AS n")
         .await?;
     let moment = leader.sql("SELECT clock_timestamp()").await?;
     leader.sql("DROP TABLE orders").await?;

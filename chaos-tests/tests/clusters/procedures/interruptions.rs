@@ -1,0 +1,148 @@
+//! Kills the command, the leader's machine, or both, after each step.
+
+use super::{builder, has_rows, runs_version, writer};
+use anyhow::{Result, ensure};
+use chaos_tests::procedures::{Layout, UPGRADE, restorable, spawn_ctl, upgradable, whole};
+use chaos_tests::steps::BOOTSTRAP_LIMIT;
+use chaos_tests::{Cluster, cluster_test, wait};
+use nix::sys::signal::Signal;
+
+/// What the leader logs at each moment. `pg_upgrade` logs nothing there, so its moment is the file of a private server.
+const MOMENTS: [&str; 7] = [
+    "step Begin",
+    "step Create",
+    "parks this member",
+    CONVERTING,
+    "step Convert",
+    "step Switch",
+    "step Unpark",
+];
+const CONVERTING: &str = "this member is parked";
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Victim {
+    Command,
+    Machine,
+    Both,
+}
+
+/// Runs the command until `moment`, and returns when it has ended.
+async fn interrupt(cluster: &Cluster, args: &[&str], moment: &str, victim: Victim) -> Result<()> {
+    let leader = whole(cluster).await?;
+    let since = leader.log_bytes();
+    let (mut command, output) = spawn_ctl(cluster, args)?;
+    let printed = || std::fs::read_to_string(&output).unwrap_or_default();
+    wait::until(moment, BOOTSTRAP_LIMIT, || async {
+        let converts = ["data.staged", "18/main.staged"]
+            .iter()
+            .any(|dir| leader.dir.join(dir).join("postmaster.pid").exists());
+        let is_due = moment != CONVERTING || args != UPGRADE || converts;
+        (is_due && leader.log_since(since).contains(moment))
+            .then_some(())
+            .ok_or_else(printed)
+    })
+    .await?;
+    if victim != Victim::Machine {
+        command.signal(Signal::SIGKILL)?;
+    }
+    if victim != Victim::Command {
+        leader.lose()?;
+        leader.start()?;
+    }
+    ensure!(
+        command.wait(BOOTSTRAP_LIMIT).is_some(),
+        "the command does not end: {}",
+        printed()
+    );
+    println!(
+        "{victim:?} killed at {moment:?}: {}",
+        printed().lines().last().unwrap_or_default()
+    );
+    Ok(())
+}
+
+async fn go_back(cluster: &Cluster, name: &str) -> Result<()> {
+    cluster.ctl_ok(&[name, "--back", "--force"]).await?;
+    cluster
+        .ctl_ok(&[name, "--finish", "--force"])
+        .await
+        .map(drop)
+}
+
+/// After the death of both, `--back` follows at once. Otherwise the command is first repeated.
+async fn upgrades(victim: Victim, layout: Layout) -> Result<()> {
+    let cluster = upgradable(builder()?, layout).await?;
+    for moment in MOMENTS {
+        let writer = writer(&cluster).await?;
+        let mut earlier = writer.ledger();
+        interrupt(&cluster, &UPGRADE, moment, victim).await?;
+        if victim != Victim::Machine {
+            earlier = writer.ledger();
+        }
+        if victim != Victim::Both {
+            cluster.ctl_ok(&UPGRADE).await?;
+            runs_version(&cluster, "18").await?;
+            has_rows(&cluster, writer.ledger()).await?;
+        }
+        writer.stop().await;
+        go_back(&cluster, "upgrade").await?;
+        runs_version(&cluster, "15").await?;
+        has_rows(&cluster, earlier).await?;
+    }
+    Ok(())
+}
+
+async fn restores(victim: Victim) -> Result<()> {
+    let cluster = restorable(builder()?).await?;
+    for moment in MOMENTS {
+        let leader = whole(&cluster).await?;
+        leader.sql("CREATE TABLE orders AS SELECT 7").await?;
+        let time = leader.sql("SELECT now()").await?;
+        leader.sql("DROP TABLE orders").await?;
+        let (ledger, args) = (
+            writer(&cluster).await?.stop().await,
+            ["restore", "--to", &time, "--force"],
+        );
+        interrupt(&cluster, &args, moment, victim).await?;
+        if victim != Victim::Both {
+            cluster.ctl_ok(&args).await?;
+            ensure!(whole(&cluster).await?.sql("TABLE orders").await? == "7");
+        }
+        go_back(&cluster, "restore").await?;
+        has_rows(&cluster, ledger).await?;
+    }
+    Ok(())
+}
+
+#[test]
+fn an_upgrade_continues_after_the_death_of_its_command() {
+    cluster_test(
+        "upgrade_command",
+        upgrades(Victim::Command, Layout::Packaged),
+    );
+}
+
+#[test]
+fn an_upgrade_continues_after_a_crash_of_the_leader() {
+    cluster_test("upgrade_machine", upgrades(Victim::Machine, Layout::Plain));
+}
+
+#[test]
+fn an_upgrade_goes_back_after_the_death_of_both() {
+    cluster_test("upgrade_both", upgrades(Victim::Both, Layout::Debian));
+}
+
+#[test]
+fn a_restore_continues_after_the_death_of_its_command() {
+    cluster_test("restore_killed", restores(Victim::Command));
+}
+
+#[test]
+fn a_restore_continues_after_a_crash_of_the_leader() {
+    cluster_test("restore_machine", restores(Victim::Machine));
+}
+
+#[test]
+fn a_restore_goes_back_after_the_death_of_both() {
+    cluster_test("restore_both", restores(Victim::Both));
+}

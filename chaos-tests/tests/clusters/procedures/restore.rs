@@ -1,0 +1,149 @@
+//! Restores with pgBackRest.
+
+use super::{builder, has_rows, refused, writer};
+use anyhow::{Context, Result, ensure};
+use chaos_tests::procedures::{restorable, shell, whole};
+use chaos_tests::{Cluster, Member, cluster_test};
+use serde_json::json;
+
+const ORDERS: &str = "SELECT count(*) FROM orders";
+
+/// Tries three times without accepting any.
+async fn look(cluster: &Cluster, leader: &Member, early: &str, time: &str) -> Result<()> {
+    let server = leader.postmaster();
+    refused(
+        cluster,
+        &["restore", "--to", "2001-01-01 00:00Z"],
+        "garden.restore_method has failed",
+    )
+    .await?;
+    for (target, rows) in [(early, "1"), (time, "2")] {
+        let printed = refused(cluster, &["restore", "--to", target], "was not accepted").await?;
+        let psql = printed
+            .lines()
+            .find_map(|line| line.split_once("user: "))
+            .context("no psql")?
+            .1;
+        let bin = cluster.binaries().postgres.display();
+        ensure!(shell(leader, &format!("{bin}/{psql} -Atc '{ORDERS}'"))?.trim() == rows);
+    }
+    ensure!(
+        leader.postmaster() == server,
+        "looking has stopped the cluster"
+    );
+    let stranger = leader
+        .ask(
+            "POST",
+            "/garden/procedure",
+            Some(&json!({"run": 0, "step": "park"})),
+        )
+        .await?;
+    ensure!(
+        stranger.status == 409,
+        "a request that etcd does not confirm got {}",
+        stranger.status
+    );
+    Ok(())
+}
+
+/// The second restore replays the timelines that the first one has created.
+#[test]
+fn the_archive_stays_complete_through_a_restore_on_a_standby() {
+    cluster_test("restore_twice", async {
+        let cluster = restorable(builder()?).await?;
+        whole(&cluster)
+            .await?
+            .sql("CREATE TABLE orders (n int)")
+            .await?;
+        for rows in ["1", "2"] {
+            let leader = whole(&cluster).await?;
+            leader.sql("INSERT INTO orders VALUES (1)").await?;
+            let time = leader.sql("SELECT now()").await?;
+            leader.sql("DROP TABLE orders").await?;
+            let standby = cluster
+                .members()
+                .iter()
+                .find(|member| member.name != leader.name)
+                .context("a standby")?;
+            cluster
+                .ctl_ok(&[
+                    "restore",
+                    "--to",
+                    &time,
+                    "--member",
+                    &standby.name,
+                    "--force",
+                ])
+                .await?;
+            ensure!(
+                whole(&cluster).await?.name == standby.name && standby.sql(ORDERS).await? == rows
+            );
+            cluster.ctl_ok(&["restore", "--finish", "--force"]).await?;
+        }
+        let findings = cluster.ctl(&["doctor"]).await?.1;
+        ensure!(findings.contains("No problems found"), "{findings}");
+        Ok(())
+    });
+}
+
+/// `./deploy/test` runs these.
+mod quick {
+    use super::*;
+
+    #[test]
+    fn a_dropped_table_is_inspected_and_restored_and_the_old_data_can_return() {
+        cluster_test("restore_command", async {
+            let cluster = restorable(builder()?.members(2)).await?;
+            let leader = whole(&cluster).await?;
+            leader.sql("CREATE TABLE orders AS SELECT 1 AS n").await?;
+            let early = leader.sql("SELECT now()").await?;
+            leader.sql("INSERT INTO orders VALUES (2)").await?;
+            let time = leader.sql("SELECT now()").await?;
+            leader.sql("DROP TABLE orders").await?;
+            let ledger = writer(&cluster).await?.stop().await;
+
+            look(&cluster, leader, &early, &time).await?;
+            println!(
+                "{}",
+                cluster
+                    .ctl_ok(&["restore", "--to", &time, "--force"])
+                    .await?
+            );
+            for member in cluster.members() {
+                member.sql_until(ORDERS, "2").await?;
+            }
+            let abandoned = cluster
+                .settle(chaos_tests::steps::SETTLE_LIMIT)
+                .await?
+                .timeline;
+            // Without this command, PostgreSQL itself cannot see which timelines are taken.
+            leader
+                .reconfigure(&json!({"postgresql": {"recovery_conf": {"restore_command": ""}}}))
+                .await?;
+            ensure!(
+                cluster
+                    .ctl(&["doctor"])
+                    .await?
+                    .1
+                    .contains("restore --finish")
+            );
+            println!(
+                "{}",
+                cluster.ctl_ok(&["restore", "--back", "--force"]).await?
+            );
+            has_rows(&cluster, ledger).await?;
+            let timeline = cluster.look().await.map_err(anyhow::Error::msg)?.timeline;
+            ensure!(
+                timeline > abandoned,
+                "a later restore would follow timeline {abandoned}, not {timeline}"
+            );
+            ensure!(leader.dir.join("data.abandoned/PG_VERSION").exists());
+            cluster.ctl_ok(&["restore", "--finish", "--force"]).await?;
+            ensure!(
+                !leader.dir.join("data.abandoned").exists()
+                    && cluster.key("procedure").await?.is_none()
+            );
+            Ok(())
+        });
+    }
+}
