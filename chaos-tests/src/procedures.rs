@@ -56,24 +56,20 @@ pub async fn whole(cluster: &Cluster) -> Result<&Member> {
     cluster.member(settled.leader)
 }
 
-/// Starts a cluster on Debian's PostgreSQL 15, with the programs of `GARDEN_POSTGRES_18` beside it.
+/// Starts a cluster on the programs of `GARDEN_POSTGRES_15`, with those of `GARDEN_POSTGRES_18` beside it.
 ///
 /// # Errors
-/// When the variable is not set, or the cluster does not start.
+/// When a variable is not set, or the cluster does not start.
 pub async fn upgradable(builder: Builder, layout: Layout) -> Result<Cluster> {
-    let new = PathBuf::from(
-        std::env::var_os("GARDEN_POSTGRES_18")
-            .context("set GARDEN_POSTGRES_18 to the directory of PostgreSQL 18's programs")?,
-    );
     let cluster = prepare(builder)?;
-    let new = cluster
-        .binaries()
-        .clone()
-        .with_postgres(&new)?
-        .staged_into(&cluster.dir().join("new"))?
-        .postgres;
-    symlink("/usr/lib/postgresql/15/bin", cluster.dir().join("pg15"))?;
-    symlink(new, cluster.dir().join("pg18"))?;
+    for version in [15, 18] {
+        let name = format!("GARDEN_POSTGRES_{version}");
+        let dir = std::env::var_os(&name)
+            .with_context(|| format!("set {name} to the directory of that version's programs"))?;
+        let programs = cluster.binaries().clone().with_postgres(Path::new(&dir))?;
+        let staged = programs.staged_into(&cluster.dir().join(name))?;
+        symlink(staged.postgres, cluster.dir().join(format!("pg{version}")))?;
+    }
     for member in cluster.members() {
         let data_dir = (layout != Layout::Plain).then(|| member.dir.join("15/main"));
         member.edit(

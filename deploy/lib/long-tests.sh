@@ -62,7 +62,8 @@ long_guarantees() { long_tests_of clusters 'test(/^guarantees::/)'; }
 
 long_procedures() {
     GARDEN_POSTGRES_18=$(postgres_binaries 18) || return
-    export GARDEN_POSTGRES_18
+    GARDEN_POSTGRES_15=$(postgres_binaries 15) || return
+    export GARDEN_POSTGRES_15 GARDEN_POSTGRES_18
     long_tests_of clusters 'test(/^procedures::/)'
 }
 

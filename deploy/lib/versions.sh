@@ -7,6 +7,7 @@
 postgres_release() {
     case $1 in
         14) echo 14.23 14.23.0 ;;
+        15) echo 15.18 15.18.0 ;; # for major upgrades: 15.20 stores a column option that 18.6 does not know
         16) echo 16.14 16.15.0 ;;
         17) echo 17.10 17.11.0 ;;
         17-older) echo 17.9 17.9.0 ;; # for the test of a minor upgrade

@@ -30,7 +30,7 @@ pub enum Part {
     Large,
     /// Pauses and lost commits of `gardenctl switchover-site`, with the link cut in every second round.
     Sites,
-    /// Errors and pauses of `gardenctl upgrade` from 15 to 18 behind PgBouncer. Needs `GARDEN_POSTGRES_18`.
+    /// Errors and pauses of `gardenctl upgrade` from 15 to 18 behind PgBouncer. Needs `GARDEN_POSTGRES_15` and `GARDEN_POSTGRES_18`.
     Upgrade,
     /// What `gardenctl restore` adds to the time of pgBackRest and recovery.
     Restore,

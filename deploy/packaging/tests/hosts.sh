@@ -68,7 +68,7 @@ refuses() {
     echo "    refused: $1"
 }
 
-sql() { on "$1" runuser -u postgres -- env --chdir=/ psql -XAtq -v ON_ERROR_STOP=1 -c "$2"; }
+sql() { on "$1" runuser -u postgres -- env --chdir=/ psql -h /var/run/postgresql -XAtq -v ON_ERROR_STOP=1 -c "$2"; }
 postmaster() { on "$1" pgrep --oldest --exact postgres; }
 agent() { on "$1" systemctl show --property=MainPID --value garden-agent; }
 is_primary() { [ "$(sql "$1" 'SELECT pg_is_in_recovery()' 2>/dev/null)" = f ]; }
