@@ -59,6 +59,7 @@ mod roll;
 mod select;
 mod session;
 mod show;
+mod site_notes;
 mod sites;
 mod table;
 mod terminal;

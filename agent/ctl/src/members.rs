@@ -91,7 +91,7 @@ async fn read(
             let notes = problems::notes(&cluster.facts());
             trouble.extend(super::procedure::unfinished(&cluster).map(|(text, _)| text));
             trouble.extend(notes.iter().map(ToString::to_string));
-            trouble.extend(super::sites::by_hand::notes(&cluster));
+            trouble.extend(super::site_notes::notes(&cluster));
             trouble.extend(cluster.words.iter().filter_map(|(name, document)| {
                 let progress = proto::overview::progress::Progress::of(document.as_ref().ok()?)?;
                 Some(format!("{name}: {progress}"))

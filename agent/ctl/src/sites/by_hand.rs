@@ -2,7 +2,6 @@
 //! on standard error, because scripts parse the standard output of these commands.
 
 use super::proof;
-use super::record::Record;
 use super::wait::{self, Site};
 use crate::cluster::Cluster;
 use crate::console::note;
@@ -49,27 +48,4 @@ pub async fn await_replay(
         format!("the cluster was not promoted: {why}"),
         "promote the demoted cluster again, or point standby_cluster at its standby leader and repeat this command",
     ))
-}
-
-/// The notes below the table of `list`: the standby leader's position, and an unfinished switchover.
-pub fn notes(cluster: &Cluster) -> impl Iterator<Item = String> {
-    let leader = cluster
-        .leader_member()
-        .filter(|_| cluster.config.standby_cluster.is_some());
-    let position = leader.and_then(|(name, record)| {
-        Some(format!(
-            "the standby leader {name} has replayed WAL up to {}",
-            record.replay_lsn?
-        ))
-    });
-    position
-        .into_iter()
-        .chain(unfinished(cluster).map(String::from))
-}
-
-/// A sentence if `switchover-site` has not finished in this cluster.
-pub fn unfinished(cluster: &Cluster) -> Option<&'static str> {
-    (!matches!(Record::of(cluster), Ok(None))).then_some(
-        "`gardenctl switchover-site` has not finished, so the poolers may be paused. If it was interrupted, run it again",
-    )
 }

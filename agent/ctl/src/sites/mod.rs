@@ -80,15 +80,7 @@ pub async fn switchover(session: &Session, global: &Global, args: SwitchoverSite
         Step::Follow => say!("The other site has the primary already."),
         _ => say!("An earlier switchover is unfinished."),
     }
-    let others = run
-        .target
-        .as_ref()
-        .map_or_else(|| String::from("unreachable"), Cluster::names);
-    say!(
-        "Plan for this site ({}) and the other site ({others}):",
-        run.source.names()
-    );
-    first.and_later().for_each(|step| say!("  {step}"));
+    run.print_plan(first);
     if args.dry_run {
         return Ok(());
     }
@@ -262,6 +254,18 @@ impl Run<'_> {
                 steps::reopen(source, target.ok().filter(|_| !self.target_lost), record).await
             }
         }
+    }
+
+    fn print_plan(&self, first: Step) {
+        let others = self
+            .target
+            .as_ref()
+            .map_or_else(|| String::from("unreachable"), Cluster::names);
+        say!(
+            "Plan for this site ({}) and the other site ({others}):",
+            self.source.names()
+        );
+        first.and_later().for_each(|step| say!("  {step}"));
     }
 
     fn report(&self, paused: Option<Instant>) {

@@ -12,8 +12,7 @@ use proto::wal::{Lsn, Timeline};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-/// The record's key in the dynamic configuration.
-pub const KEY: &str = "site_switchover";
+pub use crate::site_notes::KEY;
 
 /// The key that makes a cluster a standby cluster.
 pub const STANDBY: &str = "standby_cluster";

@@ -5,7 +5,7 @@ use chaos_tests::mixed::{Lives, Released, Tool};
 use chaos_tests::ports::address;
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, SETTLE_LIMIT};
 use chaos_tests::systemd::Systemd;
-use chaos_tests::{Cluster, Member, Writer, checker, cluster_test, wait};
+use chaos_tests::{Cluster, Member, Settled, Writer, checker, cluster_test, wait};
 use serde_json::{Map, Value, json};
 
 const PAGE: &str = include_str!("../../../../docs/how-to/move-to-etcd.md");
@@ -66,6 +66,16 @@ async fn list_shows(released: &Released, cluster: &Cluster, texts: &[&str]) -> R
     .await
 }
 
+async fn start_on_etcd(released: &Released, cluster: &Cluster, first: &Settled) -> Result<()> {
+    cluster.member(first.leader)?.start()?;
+    list_shows(released, cluster, &["Leader", "Maintenance mode: on"]).await?;
+    for node in &first.replicas {
+        cluster.member(*node)?.start()?;
+    }
+    list_shows(released, cluster, &["node1", "node2", "node3"]).await?;
+    Ok(())
+}
+
 #[test]
 fn a_cluster_on_raft_moves_to_etcd_without_a_restart_and_can_then_be_migrated() {
     let released = Released::find().expect("the released Patroni");
@@ -102,12 +112,7 @@ fn a_cluster_on_raft_moves_to_etcd_without_a_restart_and_can_then_be_migrated() 
         direct
             .batch_execute("CREATE TABLE without_patroni ()")
             .await?;
-        cluster.member(first.leader)?.start()?;
-        list_shows(&released, &cluster, &["Leader", "Maintenance mode: on"]).await?;
-        for node in &first.replicas {
-            cluster.member(*node)?.start()?;
-        }
-        list_shows(&released, &cluster, &["node1", "node2", "node3"]).await?;
+        start_on_etcd(&released, &cluster, &first).await?;
         run_block(&released, &cluster, 2).await?;
 
         let now = cluster.settle(SETTLE_LIMIT).await?;
