@@ -426,6 +426,8 @@ mod tests {
         assert_eq!(
             of("garden"),
             [
+                "restore_method",
+                "new_archive",
                 "pooler_authentication",
                 "compact_etcd",
                 "pid_namespace",

@@ -264,7 +264,11 @@ async fn change_cluster(
     }
     say!("Current cluster topology");
     sayn!("{}", members::table(&cluster));
-    change.warning.into_iter().for_each(console::note);
+    change
+        .warning
+        .into_iter()
+        .chain(crate::site_notes::unfinished(&cluster))
+        .for_each(console::note);
     if !force && !confirm(&format!("Are you sure you want to {verb} {scope} cluster?"))? {
         return declined(format!("Aborted cluster {noun}"));
     }

@@ -143,8 +143,11 @@ fn left_out<'p>(patient: &'p Patient<'_>) -> BTreeMap<&'p str, Vec<&'p str>> {
     found
 }
 
-/// Reports an upgrade or a restore until its `--finish`.
+/// Reports an unfinished site switchover, and an upgrade or a restore until its `--finish`.
 pub fn procedure(patient: &Patient<'_>, notes: &mut Notes) {
+    if let Some(text) = crate::site_notes::unfinished(patient.cluster) {
+        notes.warn("site switchover", text);
+    }
     match crate::procedure::unfinished(patient.cluster) {
         Some((text, true)) => notes.fail("upgrade or restore", text),
         Some((text, false)) => notes.warn("upgrade or restore", text),

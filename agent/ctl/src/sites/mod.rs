@@ -247,7 +247,7 @@ impl Run<'_> {
                 self.record = Some(steps::prove(source, target?, args, record, waited).await?);
                 Ok(())
             }
-            (Step::Promote, Some(record)) => steps::promote(target?, record).await,
+            (Step::Promote, Some(record)) => steps::promote(source, target?, record).await,
             (Step::Route, Some(record)) => steps::route(source, target?, args, record).await,
             (Step::Cancel, Some(record)) => steps::cancel(source, record).await,
             (Step::Reopen, Some(record)) => {

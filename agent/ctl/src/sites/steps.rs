@@ -117,7 +117,7 @@ pub async fn prove(
 }
 
 /// Makes the target an independent cluster.
-pub async fn promote(target: Site<'_>, record: &Record) -> CtlResult<()> {
+pub async fn promote(source: Site<'_>, target: Site<'_>, record: &Record) -> CtlResult<()> {
     // The target may have another leader than at the commit.
     let complete = async || {
         let (name, status) = target.leader("patroni").await?;
@@ -129,6 +129,17 @@ pub async fn promote(target: Site<'_>, record: &Record) -> CtlResult<()> {
     };
     if let Err(why) = wait::until(ROLE_LIMIT, complete).await {
         return says(format!("the other site cannot be promoted: {why}"), EXPLAIN);
+    }
+    // During a long wait, an operator may have given the target up and promoted the source.
+    if source
+        .cluster
+        .read_again()
+        .await?
+        .config
+        .standby_cluster
+        .is_none()
+    {
+        return Ok(());
     }
     record::write(target.cluster, &[(STANDBY, Value::Null)]).await
 }

@@ -35,6 +35,17 @@ pub async fn check(
         );
     }
     refuse_target(target.cluster, args)?;
+    let (here, there) = (&source.cluster.config, &target.cluster.config);
+    if here.is_synchronous()
+        && (there.synchronous_mode == SyncMode::Off || target.cluster.standbys().next().is_none())
+    {
+        say!("Warning: commits are synchronous here, but will not be in the other site.");
+    } else if here.is_synchronous()
+        && here.synchronous_mode_strict
+        && !there.synchronous_mode_strict
+    {
+        say!("Warning: synchronous_mode_strict is on here, but not in the other site.");
+    }
     caught_up(source, target, args).await?;
     refuse_obstacles(when_applied(source.session, source.cluster).await?.iter())?;
     refuse_unreachable(source, target.cluster, args).await?;

@@ -25,6 +25,20 @@ fn each_obstacle_is_named_while_the_primary_keeps_running() {
         ends(swap.run(&[]).await?, false, "the other site is paused")?;
         swap.to.cluster.patch(json!({"pause": null})).await?;
 
+        swap.to
+            .cluster
+            .patch(json!({"synchronous_mode": false}))
+            .await?;
+        ends(
+            swap.run(&["--dry-run"]).await?,
+            true,
+            "commits are synchronous here",
+        )?;
+        swap.to
+            .cluster
+            .patch(json!({"synchronous_mode": "quorum"}))
+            .await?;
+
         let stuck = session::client(sites.bouncer.port).await?;
         stuck.batch_execute("BEGIN; SELECT 1").await?;
         ends(swap.run(&[]).await?, false, "transactions are still open")?;
