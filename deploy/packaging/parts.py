@@ -3,6 +3,7 @@
 
 import json
 import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -47,13 +48,24 @@ def texts(package: Package) -> list[str]:
     return [file.read_text(encoding="utf-8", errors="replace").strip("\n") for file in files]
 
 
+def print_locked() -> None:
+    """Lists the crates of Cargo.lock. Only cargo can tell which are linked, and fetch their licences."""
+    print("warning: without cargo, parts.txt lacks the licence texts that a distribution needs", file=sys.stderr)
+    print("Some of these crates, each under the licence that its source states:")
+    lock = (PROJECT / "Cargo.lock").read_text(encoding="utf-8")
+    for name, version in re.findall(r'name = "(.*)"\nversion = "(.*)"\nsource', lock):
+        print(name, version)
+
+
 def main() -> None:
     """Prints the list, then each text once with the names of those that it belongs to."""
-    packages = linked(sys.argv[1])
     print("garden-agent is under the Apache License 2.0. It contains these third-party components:\n")
     print("\n".join(ALWAYS))
+    if not shutil.which("cargo"):
+        print_locked()
+        return
     owners: dict[str, tuple[str, list[str]]] = {}
-    for package in packages:
+    for package in linked(sys.argv[1]):
         name = f"{package['name']} {package['version']}"
         print(f"{name}: {package['license']}, {package['repository'] or 'https://crates.io'}")
         for text in texts(package):
