@@ -1,11 +1,10 @@
-//! The demo: starts a cluster and a writer, changes a parameter under load, breaks the cluster in four ways, and prints a table.
+//! The demo: starts a cluster and a writer, changes a parameter under load, breaks the cluster in four ways, and prints one line for each event.
 
 use crate::builder::Builder;
 use crate::checker;
 use crate::cluster::{Cluster, Settled};
 use crate::pgbench::Pgbench;
 use crate::pgbouncer::{self, PgBouncer};
-use crate::report::{Line, Report};
 use crate::steps::{self, BOOTSTRAP_LIMIT, Measured};
 use crate::workload::Writer;
 use anyhow::{Result, ensure};
@@ -17,8 +16,8 @@ use std::time::{Duration, Instant};
 pub const PREFIX: &str = "garden-demo-";
 /// How often the demo prints progress while it waits.
 const STILL: Duration = Duration::from_secs(5);
-/// How many lines of `gardenctl timeline` are shown for an event.
-const PHASE_LINES_MAX: usize = 14;
+/// The width of the output, in columns.
+const WIDTH: usize = 100;
 
 /// Prints what happens, with the time since the beginning.
 #[derive(Clone, Copy, Debug)]
@@ -51,14 +50,32 @@ impl Progress {
     }
 }
 
+/// Prints text that may be wider than [`WIDTH`], broken at blanks.
+fn print_wrapped(text: &str) {
+    let mut line = String::new();
+    for word in text.split(' ') {
+        if line.chars().count() + word.chars().count() > WIDTH {
+            println!("{}", std::mem::take(&mut line).trim_end());
+        }
+        line.extend([word, " "]);
+    }
+    println!("{}", line.trim_end());
+}
+
+/// Begins the line of an event, which [`Demo::done`] completes.
+fn begin(what: &str) -> Result<()> {
+    print!("{what:<44}");
+    Ok(std::io::Write::flush(&mut std::io::stdout())?)
+}
+
 /// The running demo.
 #[derive(Debug)]
 pub struct Demo {
     cluster: Cluster,
     writer: Writer,
     settled: Settled,
-    progress: Progress,
-    report: Report,
+    /// The most rows that were missing after any event.
+    lost: usize,
 }
 
 /// The result.
@@ -88,45 +105,42 @@ pub async fn run(builder: Builder) -> Result<Outcome> {
 
 impl Demo {
     async fn start(builder: Builder) -> Result<Self> {
-        let progress = Progress::default();
         let cluster = builder.prepare()?;
-        progress.say(&format!("cluster directory: {}", cluster.dir().display()));
-        progress.say("starting three etcd servers, HAProxy and three nodes");
+        println!(
+            "Starting three etcd servers, HAProxy and three nodes in {}",
+            cluster.dir().display()
+        );
         cluster.start_etcd().await?;
         for member in cluster.members() {
             member.start()?;
         }
-        let settled = progress
-            .during(&cluster, cluster.settle(BOOTSTRAP_LIMIT))
-            .await?;
-        progress.say(&format!(
-            "node{} leads, the others stream from it",
-            settled.leader + 1
-        ));
+        let settled = cluster.settle(BOOTSTRAP_LIMIT).await?;
+        cluster.routed(&settled).await?;
         if !cluster.binaries().is_patroni() {
-            let port = cluster.member(settled.leader)?.rest_port;
-            progress.say(&format!("status page: http://127.0.0.1:{port}/garden/ui"));
+            println!(
+                "Status page: http://127.0.0.1:{}/garden/ui",
+                cluster.member(settled.leader)?.rest_port
+            );
         }
         let writer = Writer::through_haproxy(&cluster).await?;
-        progress.say("a writer inserts rows through HAProxy");
-        let report = Report::default();
-        let demo = Self {
+        println!(
+            "node{} leads, and a client writes through HAProxy.\n",
+            settled.leader + 1
+        );
+        begin("event")?;
+        println!("   pause  rows lost  leader");
+        Ok(Self {
             cluster,
             writer,
             settled,
-            progress,
-            report,
-        };
-        demo.routed().await?;
-        Ok(demo)
+            lost: 0,
+        })
     }
 
     /// Changes a parameter that needs a restart, while pgbench writes through PgBouncer.
     async fn roll(&mut self) -> Result<()> {
         self.breathe().await?;
-        let what = "gardenctl roll of max_connections".to_owned();
-        self.progress
-            .say(&format!("{what}, with 8 clients behind PgBouncer"));
+        begin("gardenctl roll of max_connections")?;
         let cluster = &self.cluster;
         let bouncer = PgBouncer::start(cluster, 0).await?;
         pgbouncer::register(cluster, &[&bouncer]).await?;
@@ -135,21 +149,14 @@ impl Demo {
         cluster.patch(change).await?;
         let from = Instant::now();
         let roll = clients.during(cluster.ctl_ok(&["roll", "--force", "--drain", "1"]));
-        let (output, noticed) = self.progress.during(cluster, roll).await?;
+        let (_, noticed) = roll.await?;
         cluster.patch(json!({"garden": {"poolers": null}})).await?;
-        output
-            .lines()
-            .for_each(|line| self.progress.say(&format!("  {line}")));
         ensure!(
             noticed.errors.is_empty(),
             "clients behind PgBouncer got errors during the rolling restart:\n{}",
             noticed.errors.join("\n")
         );
-        let note = format!(
-            "{} client errors behind PgBouncer, longest pause {} ms",
-            noticed.errors.len(),
-            noticed.pause.as_millis()
-        );
+        let note = format!("{} errors behind PgBouncer", noticed.errors.len());
         self.writer
             .wait_ack_after(Instant::now(), steps::SETTLE_LIMIT)
             .await?;
@@ -158,7 +165,7 @@ impl Demo {
             gap: self.writer.ledger().gap(from, Instant::now()),
             settled: cluster.settle(steps::SETTLE_LIMIT).await?,
         };
-        self.done(what, measured, vec![note]).await
+        self.done(measured, &note).await
     }
 
     async fn switchover(&mut self) -> Result<()> {
@@ -174,125 +181,104 @@ impl Demo {
             "planned switchover, node{} to {to}",
             self.settled.leader + 1
         );
-        self.progress.say(&what);
+        begin(&what)?;
         let work = steps::switchover(&self.cluster, &self.writer, &self.settled, candidate);
-        let measured = self.progress.during(&self.cluster, work).await?;
-        self.done(what, measured, Vec::new()).await
+        let measured = work.await?;
+        self.done(measured, "").await
     }
 
     async fn kill_postmaster(&mut self) -> Result<()> {
         self.breathe().await?;
         let what = format!("SIGKILL of node{}'s postmaster", self.settled.leader + 1);
-        self.progress.say(&what);
+        begin(&what)?;
         let work = steps::kill_postmaster(&self.cluster, &self.writer, &self.settled);
-        let measured = self.progress.during(&self.cluster, work).await?;
+        let measured = work.await?;
         let leader = measured.settled.leader;
         let how = if leader == self.settled.leader {
             "recovered in place"
         } else {
             "failed over"
         };
-        self.done(what, measured, vec![how.to_owned()]).await
+        self.done(measured, how).await
     }
 
     async fn lose_leader(&mut self) -> Result<usize> {
         self.breathe().await?;
         let lost = self.settled.leader;
         let what = format!("SIGKILL of node{}'s agent and PostgreSQL", lost + 1);
-        self.progress.say(&what);
+        begin(&what)?;
         let work = steps::lose_leader(&self.cluster, &self.writer, &self.settled);
-        let measured = self.progress.during(&self.cluster, work).await?;
-        self.done(what, measured, Vec::new()).await?;
+        let measured = work.await?;
+        self.done(measured, "").await?;
         Ok(lost)
     }
 
     async fn return_node(&mut self, lost: usize) -> Result<()> {
         self.breathe().await?;
         let what = format!("return of node{}", lost + 1);
-        self.progress.say(&what);
+        begin(&what)?;
         let work = steps::return_node(&self.cluster, &self.writer, lost);
-        let (measured, rejoin) = self.progress.during(&self.cluster, work).await?;
-        self.done(what, measured, vec![rejoin.describe().to_owned()])
-            .await
+        let (measured, rejoin) = work.await?;
+        self.done(measured, rejoin.describe()).await
     }
 
     /// Lets the writer write some rows, and waits until the cluster is ready for the next event.
     async fn breathe(&mut self) -> Result<()> {
         let steady = self.cluster.steady(steps::REST, steps::SETTLE_LIMIT);
-        self.settled = self.progress.during(&self.cluster, steady).await?;
+        self.settled = steady.await?;
         Ok(())
     }
 
-    /// Adds an event to the table, after HAProxy has found the new leader.
-    async fn done(&mut self, what: String, done: Measured, mut notes: Vec<String>) -> Result<()> {
-        let changed = done.settled.leader != self.settled.leader;
+    /// Completes the line of an event, after HAProxy has found the new leader.
+    async fn done(&mut self, done: Measured, note: &str) -> Result<()> {
         self.settled = done.settled;
-        let gap = done.gap.as_millis();
-        self.progress.say(&format!(
-            "  node{} leads, gap {gap} ms",
-            self.settled.leader + 1
-        ));
-        for note in &notes {
-            self.progress.say(&format!("  {note}"));
-        }
-        self.routed().await?;
-        let ledger = self.writer.ledger();
-        let acked = ledger.acked_between(done.from, Instant::now());
-        let port = self.cluster.member(self.settled.leader)?.postgres_port;
-        let lost = checker::missing(port, &[ledger]).await?;
-        if changed {
-            notes.extend(self.phases().await);
-        }
-        self.report.lines.push(Line {
-            what,
-            gap: done.gap,
-            acked,
-            lost,
-            notes,
-        });
+        self.cluster.routed(&self.settled).await?;
+        let leader = self.cluster.member(self.settled.leader)?;
+        let lost = checker::missing(leader.postgres_port, &[self.writer.ledger()]).await?;
+        self.lost = self.lost.max(lost);
+        println!(
+            "{}",
+            format!(
+                "{:6.2} s  {lost:9}  {:6}  {note}",
+                done.gap.as_secs_f64(),
+                leader.name
+            )
+            .trim_end()
+        );
         Ok(())
     }
 
-    async fn routed(&self) -> Result<()> {
-        let view = self.cluster.routed(&self.settled).await?;
-        self.progress.say(&format!("  HAProxy {view}"));
-        Ok(())
-    }
-
-    /// The output of `gardenctl timeline` for the last change of the leader. It is empty if the command fails, for
-    /// example because the agents are Patroni's, which has no such command.
-    async fn phases(&self) -> Vec<String> {
-        if self.cluster.binaries().is_patroni() {
-            return Vec::new();
-        }
-        match self.cluster.ctl(&["timeline"]).await {
-            Ok((status, output)) if status.success() => {
-                let lines = output
-                    .lines()
-                    .map(str::trim_end)
-                    .filter(|line| !line.is_empty());
-                lines.take(PHASE_LINES_MAX).map(str::to_owned).collect()
+    /// Prints the last change of leader. The reasons are left out of its table, because they would not fit.
+    async fn print_timeline(&self) -> Result<()> {
+        println!("\n$ gardenctl timeline");
+        let output = self.cluster.ctl_ok(&["timeline"]).await?;
+        let rule = output
+            .lines()
+            .find(|line| line.starts_with('+'))
+            .unwrap_or_default();
+        let kept = rule.trim_end_matches('+').trim_end_matches('-').len();
+        for line in output.lines() {
+            match line.starts_with(['+', '|']) {
+                true => println!("{}", line.get(..kept).unwrap_or(line)),
+                false => print_wrapped(line),
             }
-            _ => Vec::new(),
         }
+        Ok(())
     }
 
     async fn finish(self) -> Result<Outcome> {
+        if !self.cluster.binaries().is_patroni() {
+            self.print_timeline().await?;
+        }
         let Self {
             cluster,
             writer,
             settled,
-            progress,
-            report,
+            lost,
         } = self;
-        let ledger = writer.stop().await;
-        progress
-            .say("the writer has stopped; comparing all three nodes with the acknowledged rows");
-        let verdict = checker::check(&cluster, settled.leader, &[ledger]).await?;
-        println!("\n{report}\n{verdict}\n");
-        let (_, list) = cluster.ctl(&["list"]).await?;
-        println!("{list}");
-        let lost: usize = report.lines.iter().map(|line| line.lost).sum();
+        let verdict = checker::check(&cluster, settled.leader, &[writer.stop().await]).await?;
+        println!("\n$ gardenctl list\n{}", cluster.ctl(&["list"]).await?.1);
+        verdict.to_string().lines().for_each(print_wrapped);
         Ok(Outcome {
             clean: verdict.clean() && lost == 0,
             cluster,

@@ -162,9 +162,9 @@ impl Rejoin {
     /// A description for the report.
     pub fn describe(self) -> &'static str {
         match self {
-            Self::Rewound => "streams again, by pg_rewind since its WAL had diverged",
-            Self::Cloned => "streams again, from a new base backup",
-            Self::Followed => "streams again, without pg_rewind since its WAL had not diverged",
+            Self::Rewound => "streams after pg_rewind",
+            Self::Cloned => "streams after a new clone",
+            Self::Followed => "streams without a rewind",
         }
     }
 }

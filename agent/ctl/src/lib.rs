@@ -83,7 +83,11 @@ macro_rules! say {
 macro_rules! sayn {
     ($($arg:tt)*) => { $crate::console::write(&format!($($arg)*)) };
 }
-use {say, sayn};
+/// Prints sentences, wrapped to the width of the terminal.
+macro_rules! prose {
+    ($($arg:tt)*) => { $crate::console::write(&$crate::terminal::Screen::of_output().prose(&format!($($arg)*))) };
+}
+use {prose, say, sayn};
 
 /// The number of tokio worker threads, in addition to the thread that runs the command.
 const WORKERS: usize = 1;

@@ -53,6 +53,15 @@ impl Screen {
         }
     }
 
+    /// Breaks each line of running text at blanks, if the screen has a width. Each line ends with a newline.
+    pub fn prose(self, text: &str) -> String {
+        let broken = |line: &str| match self.width {
+            Some(width) => wrapped(line, width).join("\n") + "\n",
+            None => format!("{line}\n"),
+        };
+        text.lines().map(broken).collect()
+    }
+
     /// Colours the text, if the screen supports colours.
     pub fn paint(self, tone: Option<Tone>, text: &str) -> String {
         match tone.filter(|_| self.colours && !text.trim().is_empty()) {
@@ -144,6 +153,16 @@ pub fn wrapped(text: &str, width: usize) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn sentences_are_wrapped_only_on_a_terminal() {
+        let terminal = Screen {
+            width: Some(9),
+            colours: false,
+        };
+        assert_eq!(terminal.prose("one two three"), "one two\nthree\n");
+        assert_eq!(Screen::default().prose("one two three"), "one two three\n");
+    }
 
     #[test]
     fn colours_are_used_only_on_a_terminal() {

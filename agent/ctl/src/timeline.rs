@@ -7,7 +7,7 @@ use super::records::Records;
 use super::session::Session;
 use super::table::{Column, Sheet};
 use super::terminal::Screen;
-use super::{say, sayn};
+use super::{prose, sayn};
 use jiff::tz::TimeZone;
 use proto::overview::change::{self, Change, Entry};
 use proto::overview::receipt::{self, Receipt};
@@ -21,7 +21,7 @@ pub async fn timeline(session: &Session, args: Timeline) -> CtlResult<()> {
         .await?;
     let records = Records::fetch(session, &cluster, args.limit).await;
     let Some(change) = change::last_change(records.entries.clone()) else {
-        say!(
+        prose!(
             "No change of leadership in the journals of cluster {}",
             cluster.scope
         );
@@ -36,7 +36,7 @@ pub async fn timeline(session: &Session, args: Timeline) -> CtlResult<()> {
         receipt.map(Receipt::sentence),
         std::io::stdout().is_terminal(),
     );
-    sayn!("{above}");
+    prose!("{above}");
     let screen = Screen::of_output();
     sayn!("{}", steps(&change).draw(None, screen));
     let first = change.steps.first().map(|(_, entry)| &entry.member);
@@ -45,10 +45,10 @@ pub async fn timeline(session: &Session, args: Timeline) -> CtlResult<()> {
         .iter()
         .any(|(_, entry)| Some(&entry.member) != first)
     {
-        say!("The times are from the clocks of the members, which may differ.");
+        prose!("The times are from the clocks of the members, which may differ.");
     }
     if not_released(&change) && change.waited_ms().is_none() {
-        say!(
+        prose!(
             "If the old leader was lost and not stopped, the standbys first had to detect the loss, which takes about {} s.",
             proto::overview::forecast::after_loss(&cluster.facts())
         );
@@ -56,12 +56,12 @@ pub async fn timeline(session: &Session, args: Timeline) -> CtlResult<()> {
     if let Some((waited, entry)) = change.held_back() {
         // Drop Patroni's prefix from the message: it would mislead here, because there was no leader to follow.
         let why = (entry.reason).trim_start_matches("following a different leader because ");
-        say!("{} had to wait for {waited} ms: {why}", change.to);
+        prose!("{} had to wait for {waited} ms: {why}", change.to);
     }
     if args.all {
         sayn!("{}", everything(&change).draw(None, screen));
     }
-    sayn!("{below}");
+    prose!("{below}");
     Ok(())
 }
 

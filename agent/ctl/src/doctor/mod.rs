@@ -220,7 +220,7 @@ fn print(cluster: &Cluster, mut findings: Vec<Finding>, all: bool) {
             0 => String::new(),
             count => format!(" Checks that could not be made: {count}."),
         };
-        say!(
+        crate::prose!(
             "No problems found in cluster {scope} ({names}); --all shows what was checked ({checked}).{but}"
         );
     }
