@@ -8,84 +8,57 @@
 //!
 //! | modules | purpose |
 //! |---|---|
-//! | `args`, `session` | the command line, the configuration and the connections |
-//! | `cluster`, `requests` | the records in etcd, updated with the current status of each member |
-//! | `members`, `show`, `table` | `list`, `topology`, `history`, `dsn`, `version`, and the output formats |
-//! | `select`, `member_actions` | `restart`, `reload`, `reinit`, `flush`: a request to each selected member |
-//! | `handover`, `pause` | `switchover`, `failover`, `pause`, `resume`: a request to one member |
-//! | `roll` | rolling restarts |
-//! | `sites`, `poolers` | `switchover-site`, and holding the clients during such a procedure |
-//! | `edit`, `forget`, `remove`, `copy_keys` | changes to the keys in etcd |
-//! | `query` | SQL |
-//! | `explain`, `doctor`, `timeline`, `lost` | diagnosis |
+//! | `args`, `access`, `output` | the command line; etcd, the agents and the poolers; the terminal |
+//! | `reports`, `doctor`, `query` | diagnosis, and SQL |
+//! | `actions`, `keys` | single changes, through an agent or in etcd |
+//! | `roll`, `sites`, `procedure` | jobs with a plan: `roll`, `switchover-site`, `upgrade` and `restore` |
 //!
 //! Commands that show the state of the cluster work while either the agents or etcd are down. When an agent refuses a
 //! request, the command prints `Failed: …` and exits with status 0, as `patronictl` does, because scripts read the text.
 //! Only a `restart` of several members stops at the failure, with status 1.
 
-mod adopt_upgrade;
+mod access;
+mod actions;
 mod args;
-mod cluster;
-pub mod console;
-mod contacts;
-mod copy_keys;
-mod diff;
 mod doctor;
-mod edit;
 mod error;
-mod expired_keys;
-mod explain;
-mod forget;
-mod handover;
-mod held;
-mod lost;
+mod keys;
 pub mod manual;
-mod member_actions;
-mod members;
-mod order;
-mod overridden;
-mod patience;
-mod pause;
-mod poolers;
+mod output;
 mod procedure;
-mod progress;
 mod query;
-mod records;
-mod reinit_wait;
-mod remove;
-mod requests;
-mod restarts;
+mod reports;
 mod roll;
-mod select;
-mod session;
-mod show;
-mod site_notes;
 mod sites;
-mod table;
-mod terminal;
-pub mod timeline;
 
+pub use output::console;
+pub use reports::timeline;
+
+use access::session::Session;
+use actions::{handover, member_actions, pause, remove};
 use args::{Cli, Command};
 use clap::{CommandFactory, Parser};
 use error::{CtlError, CtlResult, chain};
 use garden_config::LogConfig;
+use keys::{adopt_upgrade, copy_keys, edit, forget, show};
+use output::terminal;
 use proto::version::{PATRONI_VERSION, VERSION};
+use reports::{explain, lost, members};
 use serde_json::Value;
-use session::Session;
 use std::path::Path;
 use std::process::ExitCode;
 
 /// Prints a line on standard output.
 macro_rules! say {
-    ($($arg:tt)*) => { $crate::console::write(&format!("{}\n", format_args!($($arg)*))) };
+    ($($arg:tt)*) => { $crate::output::console::write(&format!("{}\n", format_args!($($arg)*))) };
 }
 /// Prints without a newline.
 macro_rules! sayn {
-    ($($arg:tt)*) => { $crate::console::write(&format!($($arg)*)) };
+    ($($arg:tt)*) => { $crate::output::console::write(&format!($($arg)*)) };
 }
 /// Prints sentences, wrapped to the width of the terminal.
 macro_rules! prose {
-    ($($arg:tt)*) => { $crate::console::write(&$crate::terminal::Screen::of_output().prose(&format!($($arg)*))) };
+    ($($arg:tt)*) => { $crate::output::console::write(&$crate::output::terminal::Screen::of_output().prose(&format!($($arg)*))) };
 }
 use {prose, say, sayn};
 

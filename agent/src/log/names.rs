@@ -27,7 +27,10 @@ const RENAMED: &[(&str, &str)] = &[
     ("garden_client.postgres", "postgres.connect"),
     ("garden_client.tls", "tls"),
     ("garden_ctl", "ctl"),
-    ("garden_ctl.records", "ctl.timeline"),
+    ("garden_ctl.access", "ctl"),
+    ("garden_ctl.access.records", "ctl.timeline"),
+    ("garden_ctl.actions", "ctl"),
+    ("garden_ctl.reports", "ctl"),
 ];
 
 /// The rest of `name`, if `name` is `parent` or a logger below it.

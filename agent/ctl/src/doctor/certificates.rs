@@ -84,7 +84,7 @@ pub fn of_files(config: &ControlConfig) -> Vec<Certificate> {
 }
 
 /// The certificates of each member's PostgreSQL and logins.
-pub fn of_members(cluster: &crate::cluster::Cluster) -> impl Iterator<Item = Certificate> {
+pub fn of_members(cluster: &crate::access::cluster::Cluster) -> impl Iterator<Item = Certificate> {
     cluster.profiles.iter().flat_map(|(name, profile)| {
         profile
             .certificates

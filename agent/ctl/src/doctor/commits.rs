@@ -4,10 +4,10 @@
 //! A synchronous commit takes longer by the time from the leader's flush until the standby confirms its own flush.
 //! PostgreSQL measures that time as `flush_lag`, even if commits are asynchronous.
 
-use super::super::cluster::Cluster;
-use super::super::error::chain;
-use super::super::session::Session;
-use super::super::show::address;
+use crate::access::cluster::Cluster;
+use crate::access::session::Session;
+use crate::error::chain;
+use crate::keys::show::address;
 use garden_client::postgres;
 use garden_config::Credentials;
 use proto::config::{SyncMode, Tags};

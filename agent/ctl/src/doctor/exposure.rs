@@ -2,7 +2,7 @@
 
 use super::notes::Notes;
 use super::{Agent, Level, Patient};
-use crate::cluster::Cluster;
+use crate::access::cluster::Cluster;
 use garden_client::etcd::{EtcdClient, EtcdMember};
 use garden_config::{ControlConfig, EtcdConfig};
 use hyper::Uri;

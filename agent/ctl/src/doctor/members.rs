@@ -1,8 +1,8 @@
 //! Checks of the members: the leader, the agents, the PostgreSQL servers and pending restarts.
 
-use super::super::order::{self, First};
 use super::notes::Notes;
 use super::{Agent, Finding, Level, Patient};
+use crate::access::order::{self, First};
 use proto::config::Tags;
 use proto::core::reason::Cause;
 use proto::dcs::{MemberRecord, RecordEntry, RecordState};

@@ -25,15 +25,15 @@ mod store;
 mod successors;
 mod versions;
 
-use super::args::{Doctor, Format};
-use super::cluster::Cluster;
-use super::error::{CtlError, CtlResult, chain};
-use super::records::Records;
-use super::requests::Answers;
-use super::session::{QUESTION_LIMIT, Session};
-use super::table::{Column, Empty, Sheet};
-use super::terminal::{Screen, Tone};
-use super::{say, sayn};
+use crate::access::cluster::Cluster;
+use crate::access::records::Records;
+use crate::access::requests::Answers;
+use crate::access::session::{QUESTION_LIMIT, Session};
+use crate::args::{Doctor, Format};
+use crate::error::{CtlError, CtlResult, chain};
+use crate::output::table::{Column, Empty, Sheet};
+use crate::output::terminal::{Screen, Tone};
+use crate::{say, sayn};
 use certificates::Certificate;
 use proto::core::reason::Cause;
 use proto::core::reason::with_advice;
@@ -285,7 +285,7 @@ async fn receipts(session: &Session, cluster: &Cluster) -> Vec<Receipt> {
         return Vec::new();
     }
     receipt::all(
-        &Records::fetch(session, cluster, crate::lost::JOURNAL_ENTRIES)
+        &Records::fetch(session, cluster, crate::reports::lost::JOURNAL_ENTRIES)
             .await
             .sources(cluster),
     )

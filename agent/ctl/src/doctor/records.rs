@@ -1,8 +1,8 @@
 //! Checks of the configuration file and of the keys in etcd.
 
-use super::super::edit::slips;
 use super::notes::Notes;
 use super::{Agent, Level, Patient};
+use crate::keys::edit::slips;
 use proto::cluster_table::identity;
 use proto::core::judge::failsafe;
 use proto::dcs::{ConfigRecord, Initialize};
@@ -145,7 +145,7 @@ fn left_out<'p>(patient: &'p Patient<'_>) -> BTreeMap<&'p str, Vec<&'p str>> {
 
 /// Reports an unfinished site switchover, and an upgrade or a restore until its `--finish`.
 pub fn procedure(patient: &Patient<'_>, notes: &mut Notes) {
-    if let Some(text) = crate::site_notes::unfinished(patient.cluster) {
+    if let Some(text) = crate::access::site_notes::unfinished(patient.cluster) {
         notes.warn("site switchover", text);
     }
     match crate::procedure::unfinished(patient.cluster) {

@@ -2,7 +2,7 @@
 
 use super::notes::Notes;
 use super::{Agent, Level, Patient};
-use crate::cluster::Cluster;
+use crate::access::cluster::Cluster;
 use garden_client::etcd::{EtcdMember, EtcdStatus, NoStatus, REVISIONS_MAX};
 use proto::ids::Revision;
 use proto::overview::problems::lacks_etcd;

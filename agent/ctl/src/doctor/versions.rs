@@ -2,10 +2,10 @@
 
 use super::notes::Notes;
 use super::{Agent, Finding, Level, Patient};
-use crate::cluster::Cluster;
+use crate::access::cluster::Cluster;
+use crate::access::session::Session;
+use crate::keys::show::newer_postgres;
 use crate::roll::survey::Report;
-use crate::session::Session;
-use crate::show::newer_postgres;
 use std::time::Duration;
 
 /// Timeout of `GET /garden/restart`. The agent waits up to 3 s for PostgreSQL, and then runs a few programs.

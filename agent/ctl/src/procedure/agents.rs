@@ -1,8 +1,8 @@
 //! Sends the steps to the agents.
 
+use crate::access::progress::Progress;
+use crate::access::session::Session;
 use crate::error::{CtlResult, chain, says};
-use crate::progress::Progress;
-use crate::session::Session;
 use futures_util::future::join_all;
 use garden_client::procedure::{RUNNING, Report, Request, Step};
 use hyper::Method;

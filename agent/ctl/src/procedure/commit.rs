@@ -2,9 +2,9 @@
 //! next leader may start.
 
 use super::run::unchanged;
-use crate::adopt_upgrade;
-use crate::cluster::Cluster;
+use crate::access::cluster::Cluster;
 use crate::error::{CtlResult, says};
+use crate::keys::adopt_upgrade;
 use garden_client::procedure::Procedure;
 use proto::dcs::{ClusterView, Compare, Key, Op, RecordState, SyncRecord, Txn};
 use proto::ids::{MemberName, SystemId};

@@ -2,12 +2,12 @@
 
 use super::run::{Run, primary, stored};
 use super::status;
+use crate::access::cluster::Cluster;
+use crate::access::session::Session;
 use crate::args::{Course, Group};
-use crate::cluster::Cluster;
-use crate::console::confirm;
 use crate::error::{CtlError, CtlResult, chain, declined, says};
+use crate::output::console::confirm;
 use crate::say;
-use crate::session::Session;
 use garden_client::procedure::{Goal, Procedure, Stage, Step};
 
 /// What a command line finds.

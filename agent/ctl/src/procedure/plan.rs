@@ -1,11 +1,11 @@
 //! Surveys the members, and decides whether a procedure may begin.
 
 use super::agents::Agents;
+use crate::access::cluster::Cluster;
+use crate::access::session::Session;
 use crate::args::Course;
-use crate::cluster::Cluster;
 use crate::error::{CtlResult, says};
 use crate::say;
-use crate::session::Session;
 use garden_client::procedure::{Goal, Procedure, Report, Stage, Step};
 use proto::config::{ClusterConfig, Tags};
 use proto::core::judge::tenure;

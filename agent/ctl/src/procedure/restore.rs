@@ -3,12 +3,12 @@
 use super::course::{self, Found};
 use super::run::{Run, primary};
 use super::{plan, status};
+use crate::access::cluster::Cluster;
+use crate::access::session::Session;
 use crate::args::Restore;
-use crate::cluster::Cluster;
-use crate::console::parse_moment;
 use crate::error::{CtlError, CtlResult, chain, declined, says};
+use crate::output::console::parse_moment;
 use crate::say;
-use crate::session::Session;
 use garden_client::procedure::{Goal, Procedure, Stage, Step};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;

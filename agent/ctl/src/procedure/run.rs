@@ -1,12 +1,12 @@
 //! One run of a command: its claim on `/procedure`, and its waits.
 
 use super::agents::Agents;
+use crate::access::cluster::Cluster;
+use crate::access::poolers::Poolers;
+use crate::access::progress::Progress;
+use crate::access::session::Session;
 use crate::args::Course;
-use crate::cluster::Cluster;
 use crate::error::{CtlResult, chain, says};
-use crate::poolers::Poolers;
-use crate::progress::Progress;
-use crate::session::Session;
 use garden_client::procedure::{Procedure, Stage};
 use proto::dcs::{Compare, Key, Op, Txn};
 use proto::ids::MemberName;

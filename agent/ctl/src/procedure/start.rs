@@ -2,7 +2,7 @@
 
 use super::commit;
 use super::run::{Run, primary};
-use crate::cluster::Cluster;
+use crate::access::cluster::Cluster;
 use crate::error::CtlResult;
 use crate::say;
 use futures_util::future::join_all;
@@ -115,7 +115,7 @@ impl Run<'_> {
         self.join([name].into_iter()).await?;
         self.report(&format!("{name} streams"));
         let is_covered = |now: &Cluster| {
-            let is_able = crate::cluster::can_be_synchronous(now.member(name.as_str())?.1);
+            let is_able = crate::access::cluster::can_be_synchronous(now.member(name.as_str())?.1);
             (!now.config.is_synchronous() || !is_able || !now.view.sync.standbys.is_empty())
                 .then_some(())
         };

@@ -1,6 +1,6 @@
 //! Describes an unfinished procedure, for the diagnostic commands and for errors.
 
-use crate::cluster::Cluster;
+use crate::access::cluster::Cluster;
 use garden_client::procedure::{Goal, Procedure, Stage};
 use jiff::Timestamp;
 

@@ -2,8 +2,8 @@
 
 use super::commit;
 use super::run::{Run, primary};
+use crate::access::poolers::Poolers;
 use crate::error::{CtlResult, says};
-use crate::poolers::Poolers;
 use crate::say;
 use futures_util::future::join_all;
 use garden_client::procedure::{ABSTENTION, Procedure, Stage, Step};

@@ -3,13 +3,13 @@
 use super::course::{self, Found};
 use super::run::{Run, primary};
 use super::{plan, status};
+use crate::access::cluster::Cluster;
+use crate::access::poolers::Poolers;
+use crate::access::session::Session;
 use crate::args::Upgrade;
-use crate::cluster::Cluster;
-use crate::console::confirm;
 use crate::error::{CtlResult, declined, says};
-use crate::poolers::Poolers;
+use crate::output::console::confirm;
 use crate::say;
-use crate::session::Session;
 use garden_client::procedure::{Goal, Procedure, Report, Stage, Step};
 use proto::config::{ClusterConfig, Tags};
 

@@ -5,15 +5,15 @@ mod statement;
 mod target;
 mod values;
 
-use super::args::{Cli, Format, Query, Role};
-use super::console;
-use super::error::{CtlResult, says};
-use super::members::again;
-use super::sayn;
-use super::session::Session;
-use super::show::{address, one_member};
-use super::table::{Column, Empty, Sheet};
-use super::terminal::{Screen, harmless};
+use crate::access::session::Session;
+use crate::args::{Cli, Format, Query, Role};
+use crate::error::{CtlResult, says};
+use crate::keys::show::{address, one_member};
+use crate::output::console;
+use crate::output::table::{Column, Empty, Sheet};
+use crate::output::terminal::{Screen, harmless};
+use crate::reports::members::again;
+use crate::sayn;
 use clap::CommandFactory;
 use proto::dcs::MemberRecord;
 use serde_json::Value;
@@ -152,7 +152,7 @@ async fn run(client: &Client, sql: &str) -> Table {
             // Scripts expect only the SQLSTATE on standard output, so the message goes to standard error.
             eprintln!("{}", harmless(&problem(&err)));
             let code = err.code().map(|code| code.code().to_owned());
-            let code = code.unwrap_or_else(|| super::error::chain(&err));
+            let code = code.unwrap_or_else(|| crate::error::chain(&err));
             return failure(format!("ERROR, SQLSTATE: {code}"));
         }
     };

@@ -1,8 +1,8 @@
 //! Checks for parameters with an invalid name or value. A restart would reset such a parameter to its default.
 
-use crate::cluster::Cluster;
-use crate::console;
+use crate::access::cluster::Cluster;
 use crate::error::{CtlResult, says};
+use crate::output::console;
 use garden_config::invalid_controlled;
 use serde_json::Value;
 use std::collections::BTreeSet;

@@ -14,12 +14,12 @@ mod successors;
 pub mod survey;
 mod wait;
 
-use super::args::Roll;
-use super::cluster::Cluster;
-use super::console::confirm;
-use super::error::{CtlResult, declined, says};
-use super::say;
-use super::session::Session;
+use crate::access::cluster::Cluster;
+use crate::access::session::Session;
+use crate::args::Roll;
+use crate::error::{CtlResult, declined, says};
+use crate::output::console::confirm;
+use crate::say;
 use plan::Plan;
 use proto::ids::MemberName;
 use std::time::{Duration, Instant};

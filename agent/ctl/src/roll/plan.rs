@@ -2,8 +2,8 @@
 
 use super::successors::Successors;
 use super::survey::Reports;
-use crate::cluster::{Cluster, can_be_synchronous};
-use crate::order;
+use crate::access::cluster::{Cluster, can_be_synchronous};
+use crate::access::order;
 
 use proto::dcs::MemberRecord;
 use proto::ids::MemberName;

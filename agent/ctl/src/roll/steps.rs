@@ -3,12 +3,12 @@
 use super::plan::{Step, Way};
 use super::successors::Successors;
 use super::wait::{self, Health};
+use crate::access::cluster::Cluster;
+use crate::access::progress::Progress;
+use crate::access::session::{QUESTION_LIMIT, Session};
 use crate::args::Roll;
-use crate::cluster::Cluster;
 use crate::error::{CtlResult, says};
-use crate::progress::Progress;
-use crate::session::{QUESTION_LIMIT, Session};
-use crate::{held, order, say};
+use crate::{access::order, actions::held, say};
 use garden_client::http::HttpResponse;
 use hyper::Method;
 use proto::dcs::MemberRecord;

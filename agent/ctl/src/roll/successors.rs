@@ -1,6 +1,6 @@
 //! Which standbys a roll may switch over to without harm to consumers, queries or the archive.
 
-use crate::cluster::{Cluster, can_be_synchronous};
+use crate::access::cluster::{Cluster, can_be_synchronous};
 use proto::config::{SyncMode, Tags};
 use proto::ids::MemberName;
 use proto::overview::differences::{self, Kind};

@@ -1,9 +1,9 @@
 //! Asks each agent whether it has loaded the current configuration, and what a restart would do.
 
-use crate::cluster::Cluster;
+use crate::access::cluster::Cluster;
+use crate::access::session::Session;
 use crate::error::{CtlError, CtlResult, says};
-use crate::session::Session;
-use crate::show::server_version;
+use crate::keys::show::server_version;
 use hyper::Method;
 use proto::dcs::{Key, MemberRecord};
 use proto::ids::MemberName;

@@ -1,10 +1,10 @@
 //! Waits until the cluster is as healthy as it was before a step.
 
-use crate::cluster::{Cluster, can_be_synchronous};
+use crate::access::cluster::{Cluster, can_be_synchronous};
+use crate::access::patience::Patience;
+use crate::access::progress::Progress;
+use crate::access::session::Session;
 use crate::error::{CtlResult, chain, says};
-use crate::patience::Patience;
-use crate::progress::Progress;
-use crate::session::Session;
 use proto::config::Tags;
 use proto::core::reason::Cause;
 use proto::dcs::MemberRecord;

@@ -3,10 +3,10 @@
 
 use super::proof;
 use super::wait::{self, Site};
-use crate::cluster::Cluster;
-use crate::console::note;
+use crate::access::cluster::Cluster;
+use crate::access::session::Session;
 use crate::error::{CtlResult, says};
-use crate::session::Session;
+use crate::output::console::note;
 use proto::wal::Lsn;
 use std::time::Duration;
 

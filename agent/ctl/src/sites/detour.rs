@@ -5,7 +5,7 @@
 
 use super::record::{self, Record, STANDBY};
 use super::wait::{Site, number, text};
-use crate::cluster::Cluster;
+use crate::access::cluster::Cluster;
 use crate::error::CtlResult;
 use crate::say;
 use proto::wal::Lsn;

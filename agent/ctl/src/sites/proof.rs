@@ -2,7 +2,7 @@
 
 use super::record::{KEY, Record, STANDBY};
 use super::wait::{Check, Site, number, text};
-use crate::contacts::Contacts;
+use crate::access::contacts::Contacts;
 use proto::config::Tags;
 use proto::ids::MemberName;
 use proto::wal::{Lsn, Timeline};

@@ -3,16 +3,16 @@
 //! The record shares an etcd key with `standby_cluster`, so one compare-and-set changes both. Therefore two runs of the
 //! command can never both commit and go back.
 
-use crate::cluster::Cluster;
-use crate::contacts::Contacts;
+use crate::access::cluster::Cluster;
+use crate::access::contacts::Contacts;
+use crate::access::poolers::Poolers;
 use crate::error::{CtlResult, says};
-use crate::poolers::Poolers;
 use proto::dcs::{Compare, Key, Op, Txn};
 use proto::wal::{Lsn, Timeline};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-pub use crate::site_notes::KEY;
+pub use crate::access::site_notes::KEY;
 
 /// The key that makes a cluster a standby cluster.
 pub const STANDBY: &str = "standby_cluster";

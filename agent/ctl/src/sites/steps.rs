@@ -3,9 +3,9 @@
 use super::record::{self, KEY, Record, STANDBY, Stage};
 use super::wait::{self, Site, number, text};
 use super::{detour, identity, proof, survey};
+use crate::access::poolers::Poolers;
 use crate::args::SwitchoverSite;
 use crate::error::{CtlResult, says};
-use crate::poolers::Poolers;
 use crate::roll::{command, steps::upkeep};
 use crate::say;
 use serde_json::{Map, Value, json};

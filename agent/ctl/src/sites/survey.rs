@@ -3,10 +3,10 @@
 use super::proof;
 use super::record::Record;
 use super::wait::{self, Site, number};
+use crate::access::cluster::Cluster;
+use crate::access::poolers::Poolers;
 use crate::args::SwitchoverSite;
-use crate::cluster::Cluster;
 use crate::error::{CtlResult, says};
-use crate::poolers::Poolers;
 use crate::roll::survey::{refuse_obstacles, when_applied};
 use crate::say;
 use garden_client::postgres::session::{Session, SessionKind, connect};

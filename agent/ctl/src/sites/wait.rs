@@ -1,9 +1,9 @@
 //! Waits for the members of a site. A condition that does not hold yet gives a sentence that says why.
 
-use crate::cluster::Cluster;
-use crate::contacts::Contacts;
+use crate::access::cluster::Cluster;
+use crate::access::contacts::Contacts;
+use crate::access::session::{QUESTION_LIMIT, Session};
 use crate::error::chain;
-use crate::session::{QUESTION_LIMIT, Session};
 use proto::ids::MemberName;
 use serde_json::Value;
 use std::collections::BTreeMap;

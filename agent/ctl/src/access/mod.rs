@@ -1,0 +1,13 @@
+//! What the commands work with: the configuration, etcd, the agents and the poolers.
+
+pub mod cluster;
+pub mod contacts;
+pub mod expired_keys;
+pub mod order;
+pub mod patience;
+pub mod poolers;
+pub mod progress;
+pub mod records;
+pub mod requests;
+pub mod session;
+pub mod site_notes;

@@ -1,0 +1,460 @@
+//! `switchover` and `failover`.
+
+use crate::access::cluster::Cluster;
+use crate::access::progress::Progress;
+use crate::access::session::{REQUEST_LIMIT, Session};
+use crate::args::{Failover, Switchover};
+use crate::error::{CtlResult, chain, declined, says};
+use crate::output::console::{self, confirm, prompt};
+use crate::reports::members;
+use crate::{say, sayn};
+use garden_client::http::{HttpError, HttpResponse};
+use garden_config::value::python_repr;
+use proto::overview::differences;
+
+use proto::config::Tags;
+use proto::core::judge::failsafe;
+use proto::dcs::{FailoverRecord, Key, MemberRecord, Op, Txn};
+use proto::ids::MemberName;
+use proto::rest::json::to_text;
+use proto::rest::stamp::Stamp;
+use serde_json::{Map, Value, json};
+
+/// Whether the request is a switchover or a failover.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Switchover,
+    Failover,
+}
+
+impl Kind {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Switchover => "switchover",
+            Self::Failover => "failover",
+        }
+    }
+
+    fn title(self) -> &'static str {
+        match self {
+            Self::Switchover => "Switchover",
+            Self::Failover => "Failover",
+        }
+    }
+}
+
+/// The switchover or failover that the operator has requested.
+struct OperatorRequest {
+    kind: Kind,
+    leader: Option<String>,
+    candidate: Option<String>,
+    scheduled: Option<Stamp>,
+    old_primary_is_down: bool,
+    now: bool,
+}
+
+/// `switchover`.
+pub async fn switchover(session: &Session, args: Switchover) -> CtlResult<()> {
+    let scope = session.scope_or(args.cluster_name.as_deref())?;
+    let mut cluster = members::read_and_show(session, scope, args.group).await?;
+    let force = args.force.force;
+    let leader = switchover_leader(&cluster, args.leader, force)?;
+    let named = match &args.site {
+        Some(site) => Some(best_of_site(&cluster, site)?),
+        None => args.candidate,
+    };
+    let candidate = candidate(&cluster, Kind::Switchover, named, force)?;
+    if !args.now {
+        session.add_profiles(&mut cluster).await;
+    }
+    print_differences(&cluster, candidate.as_deref());
+    let when = match (args.scheduled, force) {
+        (Some(when), _) => when,
+        (None, true) => String::from("now"),
+        (None, false) => {
+            let example = console::example_time();
+            let question = format!("When should the switchover take place (e.g. {example} ) ");
+            prompt(&question, Some("now"))?
+        }
+    };
+    let scheduled = console::scheduled(&when)?;
+    if scheduled.is_some() && cluster.config.pause {
+        return says(
+            "Can't schedule switchover in the paused state",
+            "leave out --scheduled, or use `gardenctl resume` first",
+        );
+    }
+    let wish = OperatorRequest {
+        kind: Kind::Switchover,
+        leader: Some(leader),
+        candidate,
+        scheduled,
+        old_primary_is_down: false,
+        now: args.now,
+    };
+    go(session, &cluster, wish, force).await
+}
+
+fn print_differences(cluster: &Cluster, candidate: Option<&str>) {
+    let facts = cluster.facts();
+    let found = match candidate {
+        None | Some("") => differences::all(&facts),
+        Some(name) => differences::if_it_led(&facts, &name.into()),
+    };
+    for text in found
+        .into_iter()
+        .map(|one| one.text)
+        .chain(differences::of_any_change(&facts))
+    {
+        console::note(&text);
+    }
+}
+
+/// `failover`.
+pub async fn failover(session: &Session, args: Failover) -> CtlResult<()> {
+    let scope = session.scope_or(args.cluster_name.as_deref())?;
+    let cluster = members::read_and_show(session, scope, args.group).await?;
+    let force = args.force.force;
+    let candidate = candidate(&cluster, Kind::Failover, args.candidate, force)?;
+    let name = candidate.as_deref().unwrap_or_default();
+    // A member that is not in `/sync` may lack commits that were acknowledged.
+    let asynchronous = cluster.config.is_synchronous() && !cluster.view.sync.involves(&name.into());
+    let question = format!("Are you sure you want to failover to the asynchronous node {name}?");
+    if asynchronous && !force && !confirm(&question)? {
+        return declined("Aborting failover");
+    }
+    if cluster.view.sync.quorum > 0 && cluster.leader().is_none() {
+        tracing::warn!(
+            "this failover may lose the last commits, because another standby may have WAL that {name} lacks; an automatic \
+             failover would lose no commits"
+        );
+    }
+    let wish = OperatorRequest {
+        kind: Kind::Failover,
+        leader: None,
+        candidate,
+        scheduled: None,
+        old_primary_is_down: args.old_primary_is_down,
+        now: false,
+    };
+    if cluster.leader().is_none() {
+        refuse_second_primary(&cluster, &wish)?;
+    }
+    go(session, &cluster, wish, force).await
+}
+
+/// Refuses a failover without the leader's cooperation if it could leave two primaries. The
+/// candidate's agent makes the same check, unless the candidate runs Patroni or an older agent.
+fn refuse_second_primary(cluster: &Cluster, wish: &OperatorRequest) -> CtlResult<()> {
+    let checked = wish.kind == Kind::Failover && !wish.old_primary_is_down;
+    let candidate = wish.candidate.as_deref().filter(|_| checked);
+    let risk = |name: &str| failsafe::second_primary(&cluster.view, &cluster.config, &name.into());
+    match candidate.and_then(risk) {
+        Some(why) => says(why, "nothing was changed"),
+        None => Ok(()),
+    }
+}
+
+fn switchover_leader(cluster: &Cluster, named: Option<String>, force: bool) -> CtlResult<String> {
+    let Some(current) = cluster.leader().map(MemberName::as_str) else {
+        return says(
+            "This cluster has no leader",
+            format!(
+                "`gardenctl explain` says why; `gardenctl failover {} --candidate NAME` makes a member the leader",
+                cluster.scope
+            ),
+        );
+    };
+    let named = match (named, force) {
+        (Some(named), _) => named,
+        (None, true) => current.to_owned(),
+        (None, false) => {
+            let standby = cluster.config.standby_cluster.is_some();
+            prompt(
+                if standby { "Standby Leader" } else { "Primary" },
+                Some(current),
+            )?
+        }
+    };
+    if named == current {
+        return Ok(named);
+    }
+    says(
+        format!(
+            "Member {named} is not the leader of cluster {}",
+            cluster.scope
+        ),
+        format!("the leader is {current}; --leader can be left out"),
+    )
+}
+
+/// Chooses the candidate in a site: a synchronous standby if possible, and then the standby with
+/// the most WAL.
+fn best_of_site(cluster: &Cluster, site: &str) -> CtlResult<String> {
+    let able = |record: &MemberRecord| {
+        record.site.as_deref() == Some(site)
+            && record.is_running()
+            && !Tags(record.tags.clone()).nofailover()
+    };
+    let best = cluster
+        .standbys()
+        .filter(|(_, record)| able(record))
+        .max_by_key(|(name, record)| (cluster.view.sync.involves(name), record.position()));
+    let Some((name, _)) = best else {
+        return says(
+            format!("No standby of site {site} can take over"),
+            "`gardenctl list` shows the site and the state of each member",
+        );
+    };
+    console::note(&format!("the candidate is {name}"));
+    Ok(name.to_string())
+}
+
+/// Prompts for a candidate if none was named, and validates the candidate.
+fn candidate(
+    cluster: &Cluster,
+    kind: Kind,
+    named: Option<String>,
+    force: bool,
+) -> CtlResult<Option<String>> {
+    let eligible = |(name, record): &(&MemberName, &MemberRecord)| {
+        Some(*name) != cluster.leader() && !Tags(record.tags.clone()).nofailover()
+    };
+    let names: Vec<&str> = cluster
+        .members()
+        .filter(eligible)
+        .map(|(name, _)| name.as_str())
+        .collect();
+    if names.is_empty() {
+        return says(
+            format!("No candidates found to {} to", kind.name()),
+            "there is no other member, or all have the tag nofailover: `gardenctl list` shows them",
+        );
+    }
+    let candidate = match (named, force) {
+        (None, false) => {
+            let list = python_repr(&json!(names));
+            Some(prompt(&format!("Candidate {list}"), Some(""))?)
+        }
+        (named, _) => named,
+    };
+    let choose = || format!("choose from: {}", names.join(", "));
+    match candidate.as_deref().unwrap_or_default() {
+        "" if kind == Kind::Failover => says(
+            "Failover could be performed only to a specific candidate",
+            format!("add --candidate NAME; {}", choose()),
+        ),
+        "" => Ok(candidate),
+        name if cluster
+            .leader()
+            .is_some_and(|leader| leader.as_str() == name) =>
+        {
+            says(
+                format!(
+                    "Member {name} is already the leader of cluster {}",
+                    cluster.scope
+                ),
+                choose(),
+            )
+        }
+        name if !names.contains(&name) => says(
+            format!(
+                "Member {name} does not exist in cluster {} or is tagged as nofailover",
+                cluster.scope
+            ),
+            choose(),
+        ),
+        _ => Ok(candidate),
+    }
+}
+
+async fn go(
+    session: &Session,
+    cluster: &Cluster,
+    wish: OperatorRequest,
+    force: bool,
+) -> CtlResult<()> {
+    if !force {
+        confirm_wish(cluster, &wish)?;
+    }
+    let progress = Progress::start(format!("{} of {}", wish.kind.name(), cluster.scope));
+    let both: Vec<_> = [
+        cluster.leader().map(MemberName::as_str),
+        wish.candidate.as_deref(),
+    ]
+    .into_iter()
+    .flatten()
+    .filter_map(|name| cluster.member(name))
+    .collect();
+    let asked = ask(session, cluster, &wish);
+    let answer = progress.during(session, &both, asked).await;
+    let (title, name) = (wish.kind.title(), wish.kind.name());
+    let answer = match answer {
+        Ok(answer) => answer,
+        Err(err) => {
+            tracing::error!("{}", chain(&err));
+            refuse_second_primary(cluster, &wish)?;
+            tracing::warn!("Failing over to DCS");
+            write_key(cluster, &wish).await?;
+            say!(
+                "{} Could not {name} using Patroni api, falling back to DCS",
+                console::timestamp()
+            );
+            sayn!("{}", members::table(cluster));
+            let who = match cluster.leader() {
+                Some(_) => "the leader executes the request",
+                None => "there is no leader, so the candidate takes over",
+            };
+            console::hint(&format!(
+                "{who} as soon as it reads etcd: watch it with `gardenctl list -W`"
+            ));
+            return Ok(());
+        }
+    };
+    let (code, body) = (answer.status.as_u16(), answer.text());
+    match code {
+        200 | 202 => {
+            say!("{} {body}", console::timestamp());
+            crate::actions::held::print(cluster).await;
+            let mut now = cluster.read_again().await?;
+            session.refresh(&mut now).await;
+            sayn!("{}", members::table(&now));
+            if let Some(old) = coming_back(cluster, &now) {
+                console::note(&format!(
+                    "{old} is rejoining as a standby; `gardenctl list` shows when it streams"
+                ));
+            }
+        }
+        _ => {
+            say!("{title} failed, details: {code}, {body}");
+            if body.to_lowercase().contains("status unknown") {
+                console::hint(
+                    "the request may still be executed: check the leader with `gardenctl list` before you repeat it",
+                );
+            } else {
+                console::hint(&advice(cluster, &wish, &body));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns the old leader if its PostgreSQL is not yet streaming from the new leader.
+fn coming_back<'c>(before: &'c Cluster, now: &Cluster) -> Option<&'c MemberName> {
+    let old = before.leader().filter(|old| now.leader() != Some(*old))?;
+    let (_, record) = now.member(old.as_str())?;
+    let streams = record.replication_state.as_deref() == Some("streaming");
+    (!streams && now.leader().is_some()).then_some(old)
+}
+
+/// Advice after a refusal. The text of the refusal is not changed, because scripts match it.
+fn advice(cluster: &Cluster, wish: &OperatorRequest, refusal: &str) -> String {
+    let scope = &cluster.scope;
+    let candidate = wish.candidate.as_deref().unwrap_or_default();
+    if refusal.contains("does not match with sync_standby") {
+        let able = cluster.view.sync.standbys.join(", ");
+        return format!(
+            "{candidate} is not synchronous: only {able} can take over without losing commits. `gardenctl failover \
+             {scope} --candidate {candidate}` accepts the loss"
+        );
+    }
+    if refusal.contains("can not find sync_standby") {
+        return String::from(
+            "no standby has all commits at the moment: `gardenctl list` shows when one is a Sync Standby",
+        );
+    }
+    if refusal.contains("clients cannot be held") {
+        return String::from("the leader is unchanged; `gardenctl doctor` checks the poolers");
+    }
+    if refusal.contains("was cancelled") {
+        return String::from("the leader is unchanged");
+    }
+    if refusal.contains("leader name does not match") {
+        return String::from("another member leads by now: `gardenctl list` shows which");
+    }
+    String::from(
+        "`gardenctl explain` shows for each member whether it could take over, and why not",
+    )
+}
+
+fn confirm_wish(cluster: &Cluster, wish: &OperatorRequest) -> CtlResult<()> {
+    let (name, scope) = (wish.kind.name(), &cluster.scope);
+    let what = match &wish.scheduled {
+        Some(at) => format!("schedule {name} of cluster {scope} at {}", at.render('T')),
+        None => format!("{name} cluster {scope}"),
+    };
+    let whom = cluster.leader().map_or_else(String::new, |leader| {
+        format!(", demoting current leader {leader}")
+    });
+    if confirm(&format!("Are you sure you want to {what}{whom}?"))? {
+        return Ok(());
+    }
+    declined(match wish.scheduled {
+        Some(_) => format!("Aborting scheduled {name}"),
+        None => format!("Aborting {name}"),
+    })
+}
+
+/// Sends the request to the leader's agent or, if there is no leader, to the candidate's agent.
+async fn ask(
+    session: &Session,
+    cluster: &Cluster,
+    wish: &OperatorRequest,
+) -> Result<HttpResponse, HttpError> {
+    let candidate = wish
+        .candidate
+        .as_deref()
+        .and_then(|name| cluster.member(name));
+    let Some((_, record)) = cluster.leader_member().or(candidate) else {
+        return Err(HttpError::Url(String::new()));
+    };
+    let mut body = Map::new();
+    body.insert("candidate".into(), json!(wish.candidate));
+    if let Some(leader) = &wish.leader {
+        body.insert("leader".into(), json!(leader));
+    }
+    if let Some(at) = &wish.scheduled {
+        body.insert("scheduled_at".into(), Value::from(at.render('T')));
+    }
+    if wish.old_primary_is_down {
+        body.insert("old_primary_is_down".into(), json!(true));
+    }
+    if wish.now {
+        body.insert("now".into(), json!(true));
+    }
+    if record.capabilities.is_some() {
+        body.insert("wait".into(), json!(true));
+    }
+    let send = |endpoint| session.await_work(record, endpoint, Some(to_text(&body)), REQUEST_LIMIT);
+    let answer = send(wish.kind.name()).await?;
+    // Very old versions of Patroni have only `/failover`.
+    let unknown = answer.status.as_u16() == 501
+        && answer
+            .text()
+            .contains("Server does not support this operation");
+    if unknown && wish.kind == Kind::Switchover {
+        return send(Kind::Failover.name()).await;
+    }
+    Ok(answer)
+}
+
+/// Writes the request to etcd, as an agent would.
+async fn write_key(cluster: &Cluster, wish: &OperatorRequest) -> CtlResult<()> {
+    let name = |name: &Option<String>| {
+        name.as_deref()
+            .filter(|name| !name.is_empty())
+            .map(MemberName::from)
+    };
+    let at = wish.scheduled.as_ref().map(|at| at.render('T'));
+    let value = match name(&wish.candidate) {
+        Some(candidate) if wish.old_primary_is_down => FailoverRecord::overriding(&candidate),
+        candidate => FailoverRecord::value_with(
+            name(&wish.leader).as_ref(),
+            candidate.as_ref(),
+            at.as_deref(),
+            wish.now,
+        ),
+    };
+    let txn = Txn::always(vec![Op::put(Key::Failover, value)]);
+    cluster.commit(&txn).await.map(|_| ())
+}

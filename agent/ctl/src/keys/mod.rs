@@ -1,0 +1,8 @@
+//! Commands that show or change the keys in etcd.
+
+pub mod adopt_upgrade;
+pub mod copy_keys;
+pub mod edit;
+pub mod forget;
+pub mod overridden;
+pub mod show;

@@ -1,0 +1,214 @@
+//! Interaction with the operator: output, prompts and timestamps.
+
+use crate::error::{CtlError, CtlResult, says};
+use crate::output::terminal;
+use jiff::Zoned;
+use jiff::tz::TimeZone;
+use proto::rest::stamp::Stamp;
+use std::io::{self, BufRead, IsTerminal, Write};
+use std::os::fd::AsFd;
+
+/// Prompts until the operator enters a value. Empty input selects the default, if there is one.
+pub fn prompt(question: &str, default: Option<&str>) -> CtlResult<String> {
+    loop {
+        match default {
+            Some(default) => write(&format!("{question} [{default}]: ")),
+            None => write(&format!("{question}: ")),
+        };
+        let answer = read_line()?;
+        match (answer.is_empty(), default) {
+            (false, _) => return Ok(answer),
+            (true, Some(default)) => return Ok(default.to_owned()),
+            (true, None) => {}
+        }
+    }
+}
+
+/// Asks a yes/no question. The default is no.
+pub fn confirm(question: &str) -> CtlResult<bool> {
+    loop {
+        write(&format!("{question} [y/N]: "));
+        match read_line()?.trim().to_lowercase().as_str() {
+            "y" | "yes" => return Ok(true),
+            "" | "n" | "no" => return Ok(false),
+            _ => write("Error: invalid input\n"),
+        }
+    }
+}
+
+/// Prompts on standard error for a secret. A terminal does not echo the input.
+pub fn secret(question: &str) -> CtlResult<String> {
+    eprint!("{question}: ");
+    let quiet = Quiet::new();
+    let answer = read_line();
+    if quiet.is_some() {
+        eprintln!();
+    }
+    answer
+}
+
+/// Writes to standard output. On a terminal, control sequences in names or query results are neutralized.
+pub fn write(text: &str) {
+    if io::stdout().is_terminal() {
+        write_bytes(terminal::harmless(text).as_bytes());
+    } else {
+        write_bytes(text.as_bytes());
+    }
+}
+
+/// Clears the screen if standard output is a terminal.
+pub fn clear() {
+    if io::stdout().is_terminal() {
+        write_bytes(b"\x1b[2J\x1b[H");
+    }
+}
+
+/// Writes to standard output, and exits if that fails, for example because the pipe is closed.
+fn write_bytes(bytes: &[u8]) {
+    let mut out = io::stdout();
+    if out.write_all(bytes).and_then(|()| out.flush()).is_err() {
+        std::process::exit(1);
+    }
+}
+
+/// Prints a `Note:` line on standard error.
+pub fn note(text: &str) {
+    eprintln!("Note: {}", terminal::harmless(text));
+}
+
+/// Prints advice as a `Hint:` line on standard error. `text` is a sentence without its full stop.
+pub fn hint(text: &str) {
+    eprintln!("Hint: {}.", terminal::harmless(text));
+}
+
+/// Reads a line, without its newline. The end of input aborts the command.
+fn read_line() -> CtlResult<String> {
+    let mut line = String::new();
+    match io::stdin().lock().read_line(&mut line) {
+        Ok(0) | Err(_) => Err(CtlError::Aborted),
+        Ok(_) => Ok(line.trim_end_matches(['\n', '\r']).to_owned()),
+    }
+}
+
+/// Disables the echo of the terminal until this value is dropped.
+struct Quiet(nix::libc::termios);
+
+impl Quiet {
+    fn new() -> Option<Self> {
+        use std::os::fd::AsRawFd;
+        let stdin = io::stdin();
+        if !stdin.is_terminal() {
+            return None;
+        }
+        let fd = stdin.as_fd().as_raw_fd();
+        let mut before = std::mem::MaybeUninit::uninit();
+        // SAFETY: the descriptor is open, and the call fills the structure when it returns zero.
+        let before = unsafe {
+            if nix::libc::tcgetattr(fd, before.as_mut_ptr()) != 0 {
+                return None;
+            }
+            before.assume_init()
+        };
+        let mut quiet = before;
+        quiet.c_lflag &= !nix::libc::ECHO;
+        // SAFETY: the descriptor is open and the structure is a complete one.
+        let set = unsafe { nix::libc::tcsetattr(fd, nix::libc::TCSAFLUSH, &raw const quiet) };
+        (set == 0).then_some(Self(before))
+    }
+}
+
+impl Drop for Quiet {
+    fn drop(&mut self) {
+        use std::os::fd::AsRawFd;
+        let fd = io::stdin().as_fd().as_raw_fd();
+        // SAFETY: the descriptor is open and the structure is the one that was read.
+        unsafe { nix::libc::tcsetattr(fd, nix::libc::TCSAFLUSH, &raw const self.0) };
+    }
+}
+
+/// `YYYY-MM-DD hh:mm:ss.fffff`, local time, with five digits as in `patronictl`.
+pub fn timestamp() -> String {
+    let now = Zoned::now();
+    format!(
+        "{}.{:05}",
+        now.strftime("%Y-%m-%d %H:%M:%S"),
+        now.subsec_nanosecond() / 10_000
+    )
+}
+
+/// `YYYY-MM-DD hh:mm:ss`, local time.
+pub fn timestamp_seconds() -> String {
+    Zoned::now().strftime("%Y-%m-%d %H:%M:%S").to_string()
+}
+
+/// The time one hour from now, as an example for prompts.
+pub fn example_time() -> String {
+    let now = Zoned::now();
+    let later = now.checked_add(jiff::Span::new().hours(1)).unwrap_or(now);
+    later.strftime("%Y-%m-%dT%H:%M").to_string()
+}
+
+/// Reads `--scheduled`. `None` means now. A time without a zone is local time.
+pub fn scheduled(text: &str) -> CtlResult<Option<Stamp>> {
+    if text.is_empty() || text == "now" {
+        return Ok(None);
+    }
+    match parse_moment(text, &TimeZone::system()) {
+        Some(stamp) => Ok(Some(stamp)),
+        None => says(
+            format!(
+                "Unable to parse scheduled timestamp ({text}). It should be in an unambiguous format \
+                 (e.g. ISO 8601)"
+            ),
+            format!("write it like {}, or like 'sunday 03:00'", example_time()),
+        ),
+    }
+}
+
+/// Parses a timestamp; one without a time zone is in `zone`. `None` if the text is not a timestamp.
+pub fn parse_moment(text: &str, zone: &TimeZone) -> Option<Stamp> {
+    let today = Zoned::now().with_time_zone(zone.clone()).date();
+    let stamp = Stamp::parse_loosely(text, today)?;
+    if stamp.micros().is_some() {
+        return Some(stamp);
+    }
+    let local: jiff::civil::DateTime = stamp.render('T').parse().ok()?;
+    let zoned = local.to_zoned(zone.clone()).ok()?;
+    Stamp::parse(&zoned.strftime("%Y-%m-%dT%H:%M:%S%.f%:z").to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timestamps_without_a_zone_are_local_time() {
+        let zone = TimeZone::fixed(jiff::tz::offset(2));
+        let read = |text: &str| parse_moment(text, &zone).map(|stamp| stamp.render('T'));
+        assert_eq!(
+            read("2031-01-01 00:00:00.123456").as_deref(),
+            Some("2031-01-01T00:00:00.123456+02:00")
+        );
+        assert_eq!(
+            read("2031-01-01T00:00Z").as_deref(),
+            Some("2031-01-01T00:00:00+00:00")
+        );
+        assert!(read("10:30").is_some_and(|text| text.ends_with("T10:30:00+02:00")));
+        assert!(read("9pm").is_some_and(|text| text.ends_with("T21:00:00+02:00")));
+        assert_eq!(read("soon"), None);
+    }
+
+    /// Operators may have `TZ=Asia/Tokyo` in their session. This test needs the time zone database of the system.
+    #[test]
+    fn a_named_time_zone_resolves_to_its_offset() {
+        let tokyo = TimeZone::get("Asia/Tokyo").expect("the package tzdata is installed");
+        let read = parse_moment("2031-01-05 9:00", &tokyo).map(|stamp| stamp.render('T'));
+        assert_eq!(read.as_deref(), Some("2031-01-05T09:00:00+09:00"));
+    }
+
+    #[test]
+    fn timestamps_have_five_fractional_digits() {
+        let shown = timestamp();
+        assert_eq!(shown.len(), "2026-01-01 00:00:00.12345".len(), "{shown}");
+    }
+}

@@ -1,0 +1,6 @@
+//! The terminal: prompts, colours, tables and differences.
+
+pub mod console;
+pub mod diff;
+pub mod table;
+pub mod terminal;

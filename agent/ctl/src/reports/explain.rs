@@ -1,0 +1,197 @@
+//! `explain`: the role and the last decision of each member, and what happens if the leader is lost.
+
+use crate::access::cluster::Cluster;
+use crate::access::requests::no_report;
+use crate::access::session::{QUESTION_LIMIT, Session};
+use crate::args::Explain;
+use crate::error::{CtlResult, says};
+use crate::output::terminal::{Screen, wrapped};
+use crate::say;
+use hyper::Method;
+use proto::core::reason::with_advice;
+use proto::dcs::MemberRecord;
+use proto::ids::MemberName;
+use proto::overview::WayOut;
+use proto::overview::{problems, tree, verdict};
+use proto::rest::live::SILENT;
+use serde_json::Value;
+
+/// Indentation of the lines below a member, in columns.
+const INDENT: usize = 4;
+
+/// `explain`.
+pub async fn explain(session: &Session, args: Explain) -> CtlResult<()> {
+    let mut cluster = session.look_or(args.cluster.as_deref(), args.group).await?;
+    cluster.add_etcd_majority().await;
+    // Most commands take the cluster name first, so operators often pass it here instead of a member.
+    let is_member = |name: &&str| *name != cluster.scope || cluster.member(name).is_some();
+    let members: Vec<_> = match args.member.as_deref().filter(is_member) {
+        None => cluster.leader_first(),
+        Some(name) => match cluster.member(name) {
+            Some(member) => vec![member],
+            None => {
+                return says(
+                    format!("{name} is not a member of cluster {}", cluster.scope),
+                    format!("members: {}", cluster.names()),
+                );
+            }
+        },
+    };
+    let facts = cluster.facts();
+    for (name, record) in members {
+        print(&format!("{name}: {}", tree::place(&facts, name, record)), 0);
+        let seen = problems::from_outside(&facts, name, record);
+        let silent = record.state.as_deref() == Some(SILENT);
+        if let Some(problem) = seen {
+            print(&problem.text, INDENT);
+        }
+        if !silent {
+            for line in own_words(session, &cluster, name, record).await {
+                print(&line, INDENT);
+            }
+        }
+    }
+    if let Some((text, parked)) = crate::procedure::unfinished(&cluster) {
+        print(&format!("{text}."), 0);
+        // A failover cannot start a parked member.
+        if parked && cluster.leader().is_none() {
+            return Ok(());
+        }
+    }
+    if let Some(why) = problems::commits_blocked(&facts) {
+        print(&format!("Writes: {why}."), 0);
+    }
+    if let Some(way_out) = WayOut::of(&facts) {
+        print(
+            &format!("To restore writes now: {}.", way_out.text(&facts.scope)),
+            0,
+        );
+    }
+    print(&format!("Failover: {}.", verdict::failover_line(&facts)), 0);
+    Ok(())
+}
+
+/// Prints a sentence, wrapped to the width of the terminal.
+fn print(text: &str, indent: usize) {
+    let blanks = " ".repeat(indent);
+    match Screen::of_output().width {
+        None => say!("{blanks}{text}"),
+        Some(width) => {
+            for (at, line) in wrapped(text, width.saturating_sub(INDENT))
+                .iter()
+                .enumerate()
+            {
+                let more = if at > 0 && indent == 0 { "    " } else { "" };
+                say!("{blanks}{more}{line}");
+            }
+        }
+    }
+}
+
+/// The member's report of its last decision. If there is no report yet, the request is repeated with a longer timeout.
+async fn own_words(
+    session: &Session,
+    cluster: &Cluster,
+    name: &MemberName,
+    record: &MemberRecord,
+) -> Vec<String> {
+    let scope = &cluster.scope;
+    if let Some(Ok(document)) = cluster.words.get(name)
+        && document.get("rule").is_some()
+    {
+        return words(scope, name, document);
+    }
+    let answer = session
+        .request(record, Method::GET, Some("garden"), None, QUESTION_LIMIT)
+        .await;
+    match answer {
+        Err(err) => vec![problems::no_report(scope, name, &no_report(&err)).text],
+        Ok(answer) => match answer.json() {
+            Ok(document) if answer.status.is_success() && document.get("rule").is_some() => {
+                words(scope, name, &document)
+            }
+            _ => vec![String::from(
+                "its agent is Patroni, which does not report its decisions: see its log",
+            )],
+        },
+    }
+}
+
+fn words(scope: &str, name: &MemberName, document: &Value) -> Vec<String> {
+    let text = |key: &str| document.get(key).and_then(Value::as_str);
+    let number = |key: &str| document.get(key).and_then(Value::as_u64);
+    let mut lines = Vec::new();
+    let rule = text("rule").unwrap_or_default();
+    let decision = problems::decision(scope, name, document);
+    let reason = decision.as_ref().map_or("", |(reason, _)| reason);
+    lines.push(match &decision {
+        None => String::from("it has just been started and has not decided anything yet"),
+        Some((reason, advice)) => format!("{} [{rule}]", with_advice(reason, advice.as_deref())),
+    });
+    if let Some(step) = text("preparation").filter(|_| !rule.ends_with("-prepare")) {
+        lines.push(format!("it is preparing a restart: {step}"));
+    }
+    if let Some(left) = number("lease_remaining_ms") {
+        lines.push(format!("its lease lasts for another {left} ms"));
+    }
+    if let Some(why) = text("held_back") {
+        lines.push(format!(
+            "HAProxy sends no clients here at the moment: {why}"
+        ));
+    }
+    if let Some(timeline) = number("target_timeline") {
+        lines.push(format!(
+            "it was started for timeline {timeline}, because the archive has a newer timeline that no leader created: see `gardenctl doctor`"
+        ));
+    }
+    if let Some(why) = text("failure").filter(|why| !reason.contains(why)) {
+        lines.push(format!("last: {why}"));
+    }
+    let found = [
+        problems::replay_paused(document),
+        problems::archive(document),
+        problems::not_reloaded(scope, name, document),
+    ];
+    lines.extend(found.into_iter().flatten().map(|problem| problem.text));
+    if let Some(job) = text("job") {
+        lines.push(format!("in progress: {job}"));
+    }
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn fields_that_a_member_does_not_report_are_omitted() {
+        let words = |document: &Value| words("demo", &"n1".into(), document);
+        let document = json!({"rule": "leading", "reason": "I lead", "lease_remaining_ms": 7});
+        assert_eq!(
+            words(&document),
+            ["I lead [leading]", "its lease lasts for another 7 ms"]
+        );
+        let held = json!({"rule": "x", "reason": "y", "held_back": "no standby has everything"});
+        assert_eq!(
+            words(&held).last().map(String::as_str),
+            Some("HAProxy sends no clients here at the moment: no standby has everything")
+        );
+        assert_eq!(words(&json!({"rule": ""})).len(), 1);
+    }
+
+    #[test]
+    fn a_failure_is_printed_once_and_with_advice() {
+        let why = "start failed: postmaster 7 ended";
+        let document = json!({"rule": "wait-start", "failure": why,
+            "reason": format!("PostgreSQL failed to start 2 times: {why}")});
+        let [line] =
+            <[String; 1]>::try_from(words("demo", &"n1".into(), &document)).expect("one line");
+        assert!(line.contains("ended. See the log of PostgreSQL"), "{line}");
+        let told = json!({"rule": "new-rule", "reason": "all is lost", "advice": "Go home"});
+        assert_eq!(
+            words("demo", &"n1".into(), &told),
+            ["all is lost. Go home [new-rule]"]
+        );
+    }
+}
