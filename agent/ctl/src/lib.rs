@@ -122,6 +122,9 @@ pub fn main<Log>(start_log: impl FnOnce(&LogConfig) -> Log) -> ExitCode {
 async fn abort_on_interrupt() {
     if tokio::signal::ctrl_c().await.is_ok() {
         eprintln!("Aborted!");
+        console::AFTER_INTERRUPT
+            .get()
+            .inspect(|text| console::hint(text));
         std::process::exit(1);
     }
 }

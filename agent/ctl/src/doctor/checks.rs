@@ -43,15 +43,19 @@ const CHECKS: &[Check] = &[
     exposure::unread_rules,
     exposure::shared_credentials,
     certificates::check,
+    super::poolers::check,
 ];
 
 /// The findings of all checks.
 pub fn all(patient: &Patient<'_>) -> Vec<Finding> {
     let mut notes = Notes::default();
-    for check in CHECKS {
+    let checks: &[Check] = match crate::procedure::outage(patient.cluster) {
+        Some(_) => &[store::etcd, records::procedure],
+        None => CHECKS,
+    };
+    for check in checks {
         check(patient, &mut notes);
     }
-    super::poolers::check(patient, &mut notes);
     moving::check(patient, &mut notes);
     super::versions::installed(patient, &mut notes);
     super::coverage::correct(patient, &mut notes.0);

@@ -71,6 +71,9 @@ fn write_bytes(bytes: &[u8]) {
     }
 }
 
+/// The hint to print after Ctrl-C, once a command has begun something that must be completed.
+pub static AFTER_INTERRUPT: std::sync::OnceLock<&str> = std::sync::OnceLock::new();
+
 /// Prints a `Note:` line on standard error.
 pub fn note(text: &str) {
     eprintln!("Note: {}", terminal::harmless(text));

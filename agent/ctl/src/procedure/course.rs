@@ -142,9 +142,9 @@ impl Run<'_> {
         Ok(self.course.force.force || confirm(question)?)
     }
 
-    /// Completes an interrupted cancellation.
+    /// Completes an interrupted cancellation. An upgrade whose leader was replaced meanwhile must begin again, too.
     async fn settle(&mut self) -> CtlResult<()> {
-        if self.procedure.stage == Stage::Undo {
+        if self.procedure.stage == Stage::Undo || self.has_lost_origin() {
             self.undo().await?;
         }
         if self.procedure.stage == Stage::Finish {
@@ -155,6 +155,9 @@ impl Run<'_> {
 
     /// Carries out the stages from `Stop` to `Done`.
     pub async fn complete(&mut self) -> CtlResult<()> {
+        crate::output::console::AFTER_INTERRUPT.get_or_init(
+            || "writes may stay stopped until you run the command again, or with --back",
+        );
         if self.procedure.stage == Stage::Stop
             && let Err(err) = self.stop().await
         {
@@ -229,7 +232,14 @@ impl Run<'_> {
             self.complete().await?;
         }
         self.end().await?;
-        say!("The {} is finished.", self.procedure.goal.command());
+        say!(
+            "The {} data is removed.",
+            if self.procedure.back {
+                "abandoned"
+            } else {
+                "old"
+            }
+        );
         Ok(())
     }
 

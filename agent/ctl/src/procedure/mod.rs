@@ -21,5 +21,5 @@ mod stop;
 mod upgrade;
 
 pub use restore::restore;
-pub use status::unfinished;
+pub use status::{outage, unfinished};
 pub use upgrade::upgrade;

@@ -118,7 +118,7 @@ async fn forward(run: &mut Run<'_>, args: &Restore) -> CtlResult<()> {
             say!("The archive may lack the latest WAL: {}.", chain(&err));
         }
         say!("Restoring a copy on {origin}.");
-        let copy = run.agents.ask(&origin, Step::Create).await?;
+        let copy = run.agents.ask(&origin, Step::Create).await.or_else(|err| says(chain(&err), "correct the cause, or choose another time between the end of a backup and the last archived commit"))?;
         say!(
             "The restore method and recovery took {:.1} s.",
             copy.seconds

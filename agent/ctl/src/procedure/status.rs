@@ -43,8 +43,8 @@ pub fn unfinished(cluster: &Cluster) -> Option<(String, bool)> {
     };
     let parked = matches!(procedure.stage, Stage::Stop | Stage::Undo | Stage::Start);
     let state = match (parked, procedure.poolers.is_null()) {
-        (true, false) => "has stopped members and paused PgBouncer. If its command has ended,",
-        (true, true) => "has stopped members. If its command has ended,",
+        (true, false) => "has parked members and paused PgBouncer. If its command has ended,",
+        (true, true) => "has parked members. If its command has ended,",
         (false, _) => "is not finished:",
     };
     let strict = match (procedure.stage, procedure.strict_meanwhile) {
@@ -60,4 +60,11 @@ pub fn unfinished(cluster: &Cluster) -> Option<(String, bool)> {
         ),
         parked,
     ))
+}
+
+/// The same sentence, if the procedure is why the cluster has no leader. The usual advice would then be wrong: the
+/// members are parked on purpose, and a failover cannot start them.
+pub fn outage(cluster: &Cluster) -> Option<String> {
+    let (text, parked) = unfinished(cluster)?;
+    (parked && cluster.leader().is_none()).then_some(text)
 }

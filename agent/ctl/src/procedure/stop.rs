@@ -68,6 +68,15 @@ impl Run<'_> {
         .await
     }
 
+    /// Whether another member has taken over from the one whose data was to be upgraded.
+    pub fn has_lost_origin(&self) -> bool {
+        let (procedure, record) = (&self.procedure, self.cluster.view.record.as_ref());
+        procedure.goal.is_upgrade()
+            && procedure.stage == Stage::Stop
+            && !procedure.back
+            && record.is_none_or(|entry| entry.record.owner != procedure.origin)
+    }
+
     /// Carries out the stage, including the commit.
     pub async fn stop(&mut self) -> CtlResult<()> {
         self.refresh().await?;
@@ -77,13 +86,10 @@ impl Run<'_> {
             .record
             .as_ref()
             .map(|entry| entry.record.owner.clone());
-        if self.procedure.goal.is_upgrade()
-            && !self.procedure.back
-            && leader.as_ref() != Some(&self.procedure.origin)
-        {
+        if self.has_lost_origin() {
             return says(
                 format!("{} is no longer the leader", self.procedure.origin),
-                "check the cluster with `gardenctl timeline`",
+                "run the command again",
             );
         }
         let reserve = match self.procedure.back {

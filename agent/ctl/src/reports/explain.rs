@@ -22,6 +22,18 @@ const INDENT: usize = 4;
 /// `explain`.
 pub async fn explain(session: &Session, args: Explain) -> CtlResult<()> {
     let mut cluster = session.look_or(args.cluster.as_deref(), args.group).await?;
+    if let Some(text) = crate::procedure::outage(&cluster) {
+        print(&format!("{text}."), 0);
+        // Once it is unparked, only the next leader can say why it does not lead.
+        for (name, report) in &cluster.words {
+            let reason = report
+                .as_ref()
+                .ok()
+                .and_then(|report| report.get("reason")?.as_str());
+            reason.inspect(|reason| print(&format!("{name}: {reason}"), INDENT));
+        }
+        return Ok(());
+    }
     cluster.add_etcd_majority().await;
     // Most commands take the cluster name first, so operators often pass it here instead of a member.
     let is_member = |name: &&str| *name != cluster.scope || cluster.member(name).is_some();
@@ -51,12 +63,8 @@ pub async fn explain(session: &Session, args: Explain) -> CtlResult<()> {
             }
         }
     }
-    if let Some((text, parked)) = crate::procedure::unfinished(&cluster) {
+    if let Some((text, _)) = crate::procedure::unfinished(&cluster) {
         print(&format!("{text}."), 0);
-        // A failover cannot start a parked member.
-        if parked && cluster.leader().is_none() {
-            return Ok(());
-        }
     }
     if let Some(why) = problems::commits_blocked(&facts) {
         print(&format!("Writes: {why}."), 0);

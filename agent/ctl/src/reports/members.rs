@@ -87,7 +87,9 @@ async fn read(
     for name in names {
         let cluster = session.look(name, group).await?;
         text.push_str(&members(&cluster, layout, extended, Screen::of_output()));
-        if is_table(layout) {
+        if let Some(text) = crate::procedure::outage(&cluster).filter(|_| is_table(layout)) {
+            trouble.push(text);
+        } else if is_table(layout) {
             let notes = problems::notes(&cluster.facts());
             trouble.extend(crate::procedure::unfinished(&cluster).map(|(text, _)| text));
             trouble.extend(notes.iter().map(ToString::to_string));

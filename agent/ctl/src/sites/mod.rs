@@ -210,6 +210,9 @@ impl Run<'_> {
     }
 
     async fn finish(mut self) -> CtlResult<()> {
+        crate::output::console::AFTER_INTERRUPT.get_or_init(
+            || "writes may stay stopped until you run the command again, or with --back",
+        );
         let (mut paused, mut last, mut began) = (None, None, Instant::now());
         loop {
             let step = self.next()?;

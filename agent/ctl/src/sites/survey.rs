@@ -48,6 +48,7 @@ pub async fn check(
     }
     caught_up(source, target, args).await?;
     refuse_obstacles(when_applied(source.session, source.cluster).await?.iter())?;
+    print_upstream(source.cluster, target.cluster, args);
     refuse_unreachable(source, target.cluster, args).await?;
     let poolers = Poolers::survey(source.session, source.cluster).await?;
     if let Some(limit) = poolers.wait_limit().map(|limit| limit.as_secs())
@@ -104,6 +105,24 @@ pub async fn caught_up(
             ),
             "run `gardenctl doctor` in the other site, and check the link between the sites",
         ),
+    }
+}
+
+/// The address cannot be tested before the other site has a primary, so the operator must see it.
+fn print_upstream(source: &Cluster, target: &Cluster, args: &SwitchoverSite) {
+    say!(
+        "This site will stream from {}, port {}, which must lead to the other site's primary.",
+        args.host,
+        args.port
+    );
+    let has_host = |cluster: &Cluster| {
+        cluster
+            .contacts()
+            .values()
+            .any(|url| url.contains(&format!("//{}:", args.host)))
+    };
+    if has_host(source) && !has_host(target) {
+        say!("Warning: {} is a host of this site.", args.host);
     }
 }
 

@@ -146,3 +146,30 @@ fn a_restore_continues_after_a_crash_of_the_leader() {
 fn a_restore_goes_back_after_the_death_of_both() {
     cluster_test("restore_both", restores(Victim::Both));
 }
+
+#[test]
+fn an_abandoned_upgrade_is_explained_and_begins_again_after_a_failover() {
+    cluster_test("upgrade_abandoned", async {
+        let cluster = upgradable(builder()?, Layout::Plain).await?;
+        let (first, writer) = (whole(&cluster).await?, writer(&cluster).await?);
+        // The command must be dead before it can park the standbys.
+        first
+            .reconfigure(&serde_json::json!({"postgresql": {"before_stop": "sleep 1"}}))
+            .await?;
+        interrupt(&cluster, &UPGRADE, "parks this member", Victim::Command).await?;
+        first.logs(CONVERTING).await?;
+        for command in ["list", "explain", "doctor"] {
+            let printed = cluster.ctl(&[command]).await?.1;
+            let misleads = ["Patroni", "gardenctl failover", "remove the tag"]
+                .iter()
+                .any(|text| printed.contains(text));
+            ensure!(printed.contains("has parked") && !misleads, "{printed}");
+        }
+        writer
+            .wait_ack_after(std::time::Instant::now(), BOOTSTRAP_LIMIT)
+            .await?;
+        cluster.ctl_ok(&UPGRADE).await?;
+        runs_version(&cluster, "18").await?;
+        has_rows(&cluster, writer.stop().await).await
+    });
+}
