@@ -41,7 +41,9 @@ pub fn decide_as_first_version(o: &Observation, m: &Memory, s: &Settings) -> (De
     o.heartbeats.clear();
     if let Some(view) = o.dcs.view.as_mut() {
         for record in view.record.iter_mut().map(|entry| &mut entry.record) {
-            (record.challenge_ms, record.challenger, record.vouch_ms) = (None, None, None);
+            (record.challenge_ms, record.challenger) = (None, None);
+            // As a leader, the core needs this field for failsafe mode.
+            record.vouch_ms.take_if(|_| record.owner != s.me);
         }
         if let Some(own) = view.members.get_mut(&s.me) {
             own.record.capabilities = own

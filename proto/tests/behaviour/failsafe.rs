@@ -133,6 +133,7 @@ fn alone(mode: Value, challenge: Option<u64>, silent: u64) -> Fixture {
     let mut record = json!({"v": 1, "owner": "node1", "epoch": 4, "state": "held", "seq": 3,
         "session": "life", "members": ["node1", "node2"], "w_ms": 700_000, "l_ms": 8_000});
     record["challenge_ms"] = json!(challenge);
+    record["vouch_ms"] = json!(10_000);
     let list = r#"{"node1": "http://node1:8008/patroni", "node2": "http://node2:8008/patroni"}"#;
     scene("node1", json!({"failsafe_mode": mode}), json!({}))
         .key("record", Some(&record.to_string()))

@@ -118,7 +118,7 @@ fn a_leader_asks_listed_and_present_members_and_continues_alone_only_if_the_owne
     let asked = |mode: Value, listed: &[&str]| {
         let leader = scene("node1", json!({"failsafe_mode": mode}), json!({}))
             .key("members/node3", None)
-            .key("record", Some(&record(json!({}))))
+            .key("record", Some(&record(json!({"vouch_ms": 1}))))
             .key("failsafe", Some(&list(listed)));
         let members = failsafe::members_to_ask(&view(&leader), &leader.s)?;
         let names: Vec<_> = members.keys().map(|name| name.as_str()).collect();
@@ -375,4 +375,51 @@ fn while_a_listed_member_is_absent_the_record_is_still_rewritten_and_the_lease_i
     };
     assert_eq!(terms(&["node1", "node2"]), (true, 6));
     assert_eq!(terms(&["node1", "node2", "node3"]), (false, 20));
+}
+
+#[test]
+fn a_leader_continues_only_after_it_has_announced_that() {
+    let leader = scene("node1", json!({"failsafe_mode": true}), json!({}))
+        .key("record", Some(&record(json!({}))))
+        .key("failsafe", Some(&list(&["node1", "node2"])));
+    assert_eq!(failsafe::members_to_ask(&view(&leader), &leader.s), None);
+    assert!(!failsafe::announcement(&view(&leader), &leader.s).is_zero());
+}
+
+#[test]
+fn the_announcement_bars_an_unlisted_member_whatever_the_setting_is_now() {
+    for mode in [json!(false), json!(null)] {
+        let after = |listed: &[&str], changes: Value| {
+            let scene = abandoned(json!({"failsafe_mode": mode}), listed);
+            rule(&scene.key("record", Some(&record(changes))))
+        };
+        assert_eq!(after(&["node1"], json!({})), "race-claim");
+        assert_eq!(after(&["node1"], json!({"vouch_ms": 1})), "race-not-best");
+        assert_eq!(
+            after(&["node1", "node2"], json!({"vouch_ms": 1})),
+            "race-claim"
+        );
+        let released = json!({"vouch_ms": 1, "state": "released"});
+        assert_eq!(after(&["node1"], released), "race-claim");
+    }
+}
+
+#[test]
+fn a_renamed_leader_is_recognized_by_its_address_and_its_wal() {
+    for (state, address, timeline, position, barred) in [
+        ("released", "node1", 2, 100, false),
+        ("released", "node1", 2, 99, true),
+        ("released", "node1", 1, 100, true),
+        ("released", "node2", 2, 100, true),
+        ("held", "node1", 2, 100, true),
+    ] {
+        let last = record(json!({"state": state, "final": [2, 100]}));
+        let member =
+            json!({"api_url": url(address), "timeline": timeline, "xlog_location": position});
+        let scene = abandoned(json!({"failsafe_mode": true}), &["node1"])
+            .key("record", Some(&last))
+            .key("members/node2", Some(&member.to_string()));
+        let found = failsafe::bars(&view(&scene), &scene.s.cluster, &scene.s.me);
+        assert_eq!(found, barred, "{state} {member}");
+    }
 }

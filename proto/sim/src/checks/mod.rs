@@ -102,7 +102,6 @@ impl World {
         left_alone
             || self.missed_the_end_of_a_pause(n)
             || self.promoted_behind_its_agent(n)
-            || self.continues_by_an_old_setting(n)
             || self
                 .checks
                 .by_hand
@@ -116,15 +115,6 @@ impl World {
         let node = &self.nodes[n];
         let away = node.agent.is_none() || node.agent_frozen + node.stalled > 0;
         away && self.checks.hand_made.contains(&node.disk.branch)
-    }
-
-    /// `failsafe_mode: true` was turned off while this leader had no etcd (`docs/explanation/guarantees.md`).
-    fn continues_by_an_old_setting(&self, n: usize) -> bool {
-        self.config.failsafe_mode != Some(true)
-            && self.nodes[n].agent.as_ref().is_some_and(|agent| {
-                let continues = agent.standing.as_ref().is_some_and(|s| s.failsafe_active);
-                continues && agent.s.cluster.failsafe_mode == Some(true)
-            })
     }
 
     /// Called when the agent runs again. Its grace period for handling a manual promotion starts now.

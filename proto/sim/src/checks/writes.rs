@@ -225,9 +225,11 @@ impl World {
                 .is_some_and(|m| self.names[m] != *name && self.answers_rest(m))
         };
         let all_renamed = list.len() > 1 && list.keys().all(renamed);
+        // The leader has missed a `forget`, and may still get grants from the forgotten member.
+        let missed = self.checks.list_shrank && self.record().is_some_and(|r| r.vouch_ms.is_some());
         unlisted
             && !all_renamed
             && (chosen || !released)
-            && (chosen || was_chosen || (is_new && list.len() > 1))
+            && (chosen || was_chosen || missed || (is_new && list.len() > 1))
     }
 }

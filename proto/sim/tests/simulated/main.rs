@@ -11,6 +11,7 @@ mod random;
 mod scenarios;
 mod settings;
 mod slow_host;
+mod unlisted;
 
 /// A run allocates a few hundred thousand small pieces and frees them on the same thread.
 #[global_allocator]

@@ -5,7 +5,8 @@
 //! `SIM_BIRTH=1` runs only schedules whose faults come while the cluster is being created. `SIM_FAILURES=k` stops each thread
 //! after so many failures. `SIM_MUTATION=Name` puts a known mistake in, to see how soon chance finds it.
 //! `SIM_EACH=1` prints the primary stops and failovers of each schedule. `SIM_DEFECT=words` replaces the random faults
-//! by those of a known defect. `SIM_STEP=k` runs only every k-th seed.
+//! by those of a known defect. `SIM_STEP=k` runs only every k-th seed. `SIM_LIKE=n` gives every schedule the faults of
+//! seed n, so that only the timing varies.
 
 use sim::effort::{number, threads};
 use sim::mutation::Mutation;
@@ -105,8 +106,9 @@ fn plan_of(seed: u64) -> Plan {
             .expect("the name of a mutation")
     });
     Plan {
+        seed,
         mutation,
-        ..Plan::of_seed(seed)
+        ..Plan::of_seed(number("SIM_LIKE").unwrap_or(seed))
     }
 }
 

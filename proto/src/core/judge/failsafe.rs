@@ -5,11 +5,17 @@
 //! that is not listed does not take over from a leader that may be continuing. An unlisted member
 //! that runs Patroni or an older version may take over anyway. So unless the operator has set
 //! `failsafe_mode`, a member stays listed until an operator removes it with [`forget`].
+//!
+//! A leader without etcd misses changes of the list and of `failsafe_mode`. So it continues only while `/record` has
+//! `vouch_ms`, and unlisted members wait for as long as that field is set. Only the leader removes it, by a renewal,
+//! after which the takeover wait begins again and outlasts all grants.
 
 use super::fencing;
 use crate::config::{ClusterConfig, Settings};
 use crate::core::seen::Observation;
-use crate::dcs::{ClusterView, Compare, FailsafeRecord, Key, Op, RecordState, StatusRecord, Txn};
+use crate::dcs::{
+    ClusterView, Compare, FailsafeRecord, Key, LeaseRecord, Op, RecordState, StatusRecord, Txn,
+};
 use crate::ids::MemberName;
 use crate::time::MonoTime;
 use std::collections::BTreeMap;
@@ -17,6 +23,9 @@ use std::time::Duration;
 
 /// Names and REST URLs.
 pub type Members = BTreeMap<MemberName, String>;
+
+/// The `vouch_ms` that announces failsafe mode where no member confirms heartbeats. It is too short to extend a lease.
+pub const ANNOUNCEMENT_MS: u64 = 1;
 
 /// Whether failsafe mode is on. If `failsafe_mode` is not set, it is on while `quiet_lease` is in effect, because every
 /// member then runs garden-agent and honours its failsafe grants.
@@ -83,18 +92,36 @@ pub fn present(view: &ClusterView) -> impl Iterator<Item = (&MemberName, &String
     members.filter_map(|(name, member)| Some((name, member.record.api_url.as_ref()?)))
 }
 
+/// Whether the settings and `/failsafe` allow this leader to continue without etcd. By default, a leader that is the
+/// only listed member may not: no other member could stop it if a copy of it, or a Patroni member, took over.
+fn may_continue(view: &ClusterView, s: &Settings) -> bool {
+    let has_others = listed(view).any(|(name, _)| *name != s.me);
+    is_on(&s.cluster, Some(view))
+        && is_listed(view, &s.me)
+        && (has_others || s.cluster.failsafe_mode == Some(true))
+}
+
+/// The least `vouch_ms` that this leader must write to `/record`; zero if it stops without etcd.
+pub fn announcement(view: &ClusterView, s: &Settings) -> Duration {
+    match s.cluster.failsafe_mode == Some(true) || may_continue(view, s) {
+        true => Duration::from_millis(ANNOUNCEMENT_MS),
+        false => Duration::ZERO,
+    }
+}
+
+/// `/record`, while a leader holds it.
+fn held(view: &ClusterView) -> Option<&LeaseRecord> {
+    let record = view.record.as_ref().map(|entry| &entry.record);
+    record.filter(|record| record.state == RecordState::Held)
+}
+
 /// The members that must agree before the leader continues without etcd; `None` if it may not
 /// continue at all.
 ///
 /// Members that have a member key are included even if `/failsafe` does not seem to list them,
-/// because the response to the write that added them may have been lost ([`update_list`]). By
-/// default, a leader that is the only listed member may not continue: no other member could stop it
-/// if a copy of it, or a Patroni member, took over.
+/// because the response to the write that added them may have been lost ([`update_list`]).
 pub fn members_to_ask(view: &ClusterView, s: &Settings) -> Option<Members> {
-    let has_others = listed(view).any(|(name, _)| *name != s.me);
-    let may = is_on(&s.cluster, Some(view))
-        && is_listed(view, &s.me)
-        && (has_others || s.cluster.failsafe_mode == Some(true));
+    let may = may_continue(view, s) && held(view).is_none_or(|record| record.vouch_ms.is_some());
     let others = listed(view).chain(present(view));
     let others = others.filter(|(name, _)| **name != s.me);
     may.then(|| others.map(|(n, url)| (n.clone(), url.clone())).collect())
@@ -204,10 +231,10 @@ pub fn may_continue_without(view: &ClusterView, config: &ClusterConfig, name: &M
     // `/failsafe` lists no other member.
     let stops_alone = record.filter(|r| r.api_url.is_some() && config.failsafe_mode.is_none());
     let counts = |listed: &MemberName| stops_alone.is_none_or(|record| record.owner != *listed);
-    is_on(config, Some(view))
-        && !is_listed(view, name)
-        && listed(view).any(|(listed, _)| counts(listed))
-        && !all_renamed(view)
+    // Patroni and older versions continue without an announcement.
+    let configured = is_on(config, Some(view)) && listed(view).any(|(listed, _)| counts(listed));
+    let announced = held(view).is_some_and(|r| r.vouch_ms.is_some() && is_listed(view, &r.owner));
+    (configured || announced) && !is_listed(view, name) && !all_renamed(view)
 }
 
 /// Whether each listed address belongs to a member with a new name, so that none is left to lead or to give a grant.
@@ -224,8 +251,25 @@ pub fn bars(view: &ClusterView, config: &ClusterConfig, name: &MemberName) -> bo
     let unknown = config.failsafe_mode == Some(true)
         && listed(view).next().is_some()
         && !is_listed(view, name)
-        && !all_renamed(view);
+        && !all_renamed(view)
+        && !is_renamed_leader(view, name);
     unknown || may_continue_without(view, config, name)
+}
+
+/// Whether this member has the address and all WAL of a leader that has shut down. An old backup has less WAL.
+fn is_renamed_leader(view: &ClusterView, name: &MemberName) -> bool {
+    let (Some(entry), Some(member)) = (&view.record, view.member(name)) else {
+        return false;
+    };
+    let record = &entry.record;
+    record.state == RecordState::Released
+        && record.api_url == member.api_url
+        && record.final_position.is_some_and(|(timeline, end)| {
+            // Patroni may have led since without changing the record.
+            view.highest_timeline() <= Some(timeline)
+                && member.timeline == Some(timeline)
+                && member.xlog_location >= Some(end)
+        })
 }
 
 /// Why a failover to `candidate` could leave a second primary, if the last leader does not hand over.
@@ -234,8 +278,7 @@ pub fn second_primary(
     config: &ClusterConfig,
     candidate: &MemberName,
 ) -> Option<String> {
-    let record = view.record.as_ref().map(|entry| &entry.record);
-    let held = record.filter(|record| record.state == RecordState::Held);
+    let held = held(view);
     let leader = held.map_or("the last leader", |record| record.owner.as_str());
     let why = if may_continue_without(view, config, candidate) {
         format!(

@@ -45,7 +45,9 @@ impl Claimant<'_> {
             w_ms,
             members: self.members.clone(),
             challenge_ms: None,
-            vouch_ms: None,
+            // The default failsafe mode begins only with the first renewal.
+            vouch_ms: (config.failsafe_mode == Some(true))
+                .then_some(super::failsafe::ANNOUNCEMENT_MS),
             challenger: None,
             final_position: None,
         }

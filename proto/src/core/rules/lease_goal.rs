@@ -71,7 +71,7 @@ pub fn lease_goal(cx: &mut Context) -> LeaseGoal {
                 None => Revision::default(),
             },
             heartbeat,
-            vouched,
+            vouched: vouched.max(failsafe::announcement(view, cx.settings)),
         },
         _ => LeaseGoal::Leader { ttl },
     }

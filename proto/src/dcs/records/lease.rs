@@ -71,7 +71,8 @@ pub struct LeaseRecord {
     pub challenge_ms: Option<u64>,
     /// The leader may extend its lease without etcd if all `members` confirm that they have seen no
     /// demand for a renewal. This is allowed for this many milliseconds after the leader last
-    /// checked `/record` in etcd. Set only together with `challenge_ms`.
+    /// checked `/record` in etcd. Any value also announces that the leader may continue in
+    /// [failsafe mode](crate::core::judge::failsafe).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vouch_ms: Option<u64>,
     /// The member that suspects a leader failure and has demanded that the leader renews `/record`.

@@ -169,10 +169,12 @@ impl Renewal {
         };
         // Default failsafe mode begins with the first renewal after a claim. Until then, losing etcd stops the primary.
         let claimed = terms.quiet && self.base.seq == 0;
+        // Failsafe mode begins and ends only when `/record` says so.
+        let announces = terms.vouched.is_zero() != self.base.vouch_ms.is_none();
         match self.first_send {
             Some(at) if self.postponed && !challenged => at + every,
             Some(at) => at,
-            None if challenged || claimed => self.held.sent_at,
+            None if challenged || claimed || announces => self.held.sent_at,
             None => self.held.sent_at + every,
         }
     }

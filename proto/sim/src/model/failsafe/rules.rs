@@ -4,8 +4,8 @@ use super::super::etcd::{At, NOW, Sent, Store, ago, name, settings};
 use super::super::kit::{Memo, memo};
 use super::{Failsafe, Mutation, Node, State, TTL};
 use proto::config::Settings;
-use proto::core::judge::grant;
 use proto::core::judge::tenure::{self, Lock};
+use proto::core::judge::{failsafe, grant};
 use proto::core::seen::{
     ControlData, DataDir, FailsafeCaller, Guardian, HeldRecord, Housekeeping, LocalPostgres,
     Observation, Outcome, PeerAnswer, Process, RecordSeen, Session, Sql, SqlSample, Task,
@@ -82,6 +82,9 @@ fn view(model: &Failsafe, n: u8, node: &Node, store: &Store) -> ClusterView {
         } else {
             record.challenger = Some(name(2));
         }
+    }
+    if let Some(entry) = view.record.as_mut() {
+        entry.record.vouch_ms = Some(failsafe::ANNOUNCEMENT_MS);
     }
     // The first leader reads from `/failsafe` which members to ask.
     if n == 0 || !model.is(Mutation::AnybodyStands) {
