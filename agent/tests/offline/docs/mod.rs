@@ -1,12 +1,13 @@
 //! The generated tables of `docs/reference` agree with the code, and every test that a page names exists.
 //! `UPDATE_DOCS=1` writes the tables.
 
+mod keys_page;
+mod options_page;
 mod rules_page;
 
 use garden_agent::cli::exit::Exit;
 use garden_agent::clock;
 use garden_ctl::manual;
-use proto::config::{GardenConfig, NativeConfig};
 use proto::core::reason::Reason;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -51,6 +52,11 @@ fn rules_are_those_of_the_code() {
     assert_eq!(sentences.len(), count, "two rules have one name");
     generated("rules.md", "rules", &rules_page::rules(&sentences));
     generated("rules.md", "servers", &rules_page::about_servers());
+    generated(
+        "../internals/rule-map.md",
+        "sources",
+        &rules_page::sources(),
+    );
 }
 
 #[test]
@@ -100,35 +106,7 @@ fn exit_codes_are_those_of_the_code() {
 
 #[test]
 fn keys_are_those_of_the_code() {
-    let mut table = String::from("| key | default | |\n|---|---|---|\n");
-    for described in garden_config::keys::all() {
-        let key = described.key;
-        let default = match key.default {
-            "" => String::new(),
-            "required" => String::from("required"),
-            text => format!("`{text}`"),
-        };
-        writeln!(
-            table,
-            "| `{}` | {default} | {} |",
-            described.path, key.meaning
-        )
-        .expect("text");
-    }
-    generated("configuration.md", "keys", &table);
-    for (name, settings) in [
-        ("garden-dynamic", NativeConfig::SETTINGS),
-        ("garden-local", GardenConfig::SETTINGS),
-    ] {
-        let mut table = String::from("| key | default | meaning |\n|---|---|---|\n");
-        for one in settings {
-            writeln!(
-                table,
-                "| `{}` | `{}` | {} |",
-                one.name, one.default, one.meaning
-            )
-            .expect("text");
-        }
+    for (name, table) in keys_page::tables() {
         generated("configuration.md", name, &table);
     }
 }
@@ -147,7 +125,7 @@ fn options_are_those_of_the_code() {
     generated(
         "gardenctl.md",
         "gardenctl",
-        &manual::markdown(garden_ctl::command()),
+        &options_page::without_repeats(&manual::markdown(garden_ctl::command())),
     );
     generated(
         "gardenctl.md",

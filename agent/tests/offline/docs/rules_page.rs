@@ -1,5 +1,5 @@
-//! Generates the reference page of the agent's decision rules from the source code: each rule's meaning (the comment on
-//! its variant), the functions that apply it, and the tests that mention it.
+//! Generates two pages about the agent's decision rules from the source code. Users get each rule's meaning (the comment
+//! on its variant); contributors get the functions that apply it, and the tests that mention it.
 
 use super::{files, read, root};
 use proto::core::reason::{ABOUT_RULES, Cause};
@@ -105,33 +105,41 @@ fn functions_below(dir: &Path) -> Vec<Function> {
     paths.iter().flat_map(|path| functions(path, dir)).collect()
 }
 
-/// The tables of the page, one for each group.
-pub fn rules(sentences: &BTreeMap<&str, &str>) -> String {
-    let core = root().join("proto/src/core");
-    let mut all = functions_below(&core);
-    all.extend(functions_below(&root().join("proto/tests")));
-    all.extend(functions_below(&root().join("proto/sim/tests")));
-    let sources = files(&core, "rs");
+/// All rules of the code, in their groups.
+fn all_groups() -> Vec<(String, Vec<Rule>)> {
+    let sources = files(&root().join("proto/src/core"), "rs");
     let reason = sources.iter().find(|path| path.ends_with("reason/mod.rs"));
+    groups(&read(reason.expect("the rules' own file")))
+}
+
+/// The tables for users, one for each group.
+pub fn rules(sentences: &BTreeMap<&str, &str>) -> String {
     let mut text = String::new();
-    for (title, rules) in groups(&read(reason.expect("the rules' own file"))) {
-        write!(text, "\n## {title}\n\n| rule | sentence | meaning | what to do | decided in | test |\n|---|---|---|---|---|---|\n")
-            .expect("text");
-        for rule in rules {
+    for (title, rules) in all_groups() {
+        let head = "| rule | sentence | meaning | what to do |\n|---|---|---|---|";
+        writeln!(text, "\n## {title}\n\n{head}").expect("text");
+        for Rule { id, meaning, .. } in rules {
             let sentence = sentences
-                .get(rule.id.as_str())
+                .get(id.as_str())
                 .expect("each rule has a sentence");
-            let sentence = sentence.replace('|', "\\|");
-            let (place, test) = (places(&all, &rule), shown_by(&all, &rule));
-            writeln!(
-                text,
-                "| `{}` | {sentence} | {} | {} | {place} | {test} |",
-                rule.id,
-                rule.meaning,
-                advice(&rule.id)
-            )
-            .expect("text");
+            let (sentence, advice) = (sentence.replace('|', "\\|"), advice(&id));
+            writeln!(text, "| `{id}` | {sentence} | {meaning} | {advice} |").expect("text");
         }
+    }
+    text
+}
+
+/// The table for contributors: where each rule is decided and tested.
+pub fn sources() -> String {
+    let dirs = ["proto/src/core", "proto/tests", "proto/sim/tests"];
+    let all = dirs
+        .iter()
+        .flat_map(|dir| functions_below(&root().join(dir)));
+    let all: Vec<Function> = all.collect();
+    let mut text = String::from("| rule | decided in | test |\n|---|---|---|\n");
+    for rule in all_groups().iter().flat_map(|(_, rules)| rules) {
+        let (place, test) = (places(&all, rule), shown_by(&all, rule));
+        writeln!(text, "| `{}` | {place} | {test} |", rule.id).expect("text");
     }
     text
 }
@@ -184,7 +192,7 @@ fn shown_by(all: &[Function], rule: &Rule) -> String {
     });
     let named: Vec<String> = named.collect();
     match named.is_empty() {
-        true => "[simulator](../internals/simulator.md#coverage)".to_owned(),
+        true => "[simulator](simulator.md#coverage)".to_owned(),
         false => named.join(", "),
     }
 }

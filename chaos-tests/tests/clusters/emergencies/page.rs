@@ -6,6 +6,9 @@ use std::path::Path;
 /// The tools that a section quotes, each at the beginning of a line.
 const TOOLS: [&str; 4] = ["list", "explain", "doctor", "log"];
 
+/// Stands for each of [`TOOLS`], so that the page prints a common message once.
+const ALL: &str = "all";
+
 /// How many lines of a log are printed.
 const LINES: usize = 12;
 
@@ -44,13 +47,21 @@ fn parse(text: &str) -> BTreeMap<String, Section> {
         } else if inside {
             let quotes = &mut found.entry(name.clone()).or_default().quotes;
             let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
-            if TOOLS.contains(&word) {
+            if word == ALL || TOOLS.contains(&word) {
                 quotes.push((word.to_owned(), rest.trim().to_owned()));
             } else if let Some((_, quote)) = quotes.last_mut() {
                 // A long sentence continues in the next line.
                 quote.push(' ');
                 quote.push_str(line.trim());
             }
+        }
+    }
+    for section in found.values_mut() {
+        for (of, quote) in std::mem::take(&mut section.quotes) {
+            let tools = TOOLS.into_iter().filter(|tool| of == ALL || of == *tool);
+            section
+                .quotes
+                .extend(tools.map(|tool| (tool.to_owned(), quote.clone())));
         }
     }
     found
@@ -113,4 +124,11 @@ fn a_section_has_quotes_of_several_lines() {
     let quotes = &found["A"].quotes;
     let quote = |tool: &str, text: &str| (tool.to_owned(), text.to_owned());
     assert_eq!(*quotes, [quote("list", "one two"), quote("log", "three")]);
+}
+
+#[test]
+fn a_quote_of_all_is_required_of_each_tool() {
+    let found = parse("## A\n```text\nall  one\n     two\n```\n");
+    let wanted = TOOLS.map(|tool| (tool.to_owned(), "one two".to_owned()));
+    assert_eq!(found["A"].quotes, wanted);
 }
