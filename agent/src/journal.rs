@@ -434,7 +434,7 @@ mod tests {
         let settings = serde_json::from_value(entry["settings"].clone()).expect("settings");
         let (mut decision, _) = proto::core::decide(&observation, &memory, &settings);
         decision.actions.push(Action::Answer {
-            wish: proto::core::decision::OperatorRequest::ScheduledRestart,
+            request: proto::core::decision::OperatorRequest::ScheduledRestart,
             outcome: proto::core::decision::RequestOutcome::Started,
         });
         entry["decision"] = serde_json::to_value(&decision).expect("JSON");

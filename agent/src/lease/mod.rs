@@ -100,7 +100,7 @@ pub enum LeaseEvent {
     /// The leader's lease record in etcd belongs to another member or was deleted, so this member is not the leader any
     /// more.
     RecordLost {
-        /// The epoch (leadership number) in which this member was the leader.
+        /// The epoch in which this member was the leader.
         epoch: Epoch,
         /// A description of what etcd contains instead of this member's lease record.
         why: String,

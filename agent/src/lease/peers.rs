@@ -66,7 +66,7 @@ pub struct FailsafeMessage {
     /// The primary's replication slots and their positions.
     pub slots: BTreeMap<String, u64>,
     /// For how long no other member may become leader; `None`: for `ttl`.
-    pub hold: Option<Duration>,
+    pub grant_length: Option<Duration>,
 }
 
 /// The members' responses to a failsafe request.
@@ -174,8 +174,8 @@ impl Peers {
             "api_url": message.api_url,
             "slots": message.slots,
         });
-        if let Some(hold) = message.hold {
-            body["hold_ms"] = json!(u64::try_from(hold.as_millis()).unwrap_or(u64::MAX));
+        if let Some(grant_length) = message.grant_length {
+            body["hold_ms"] = json!(u64::try_from(grant_length.as_millis()).unwrap_or(u64::MAX));
         }
         let sent_at = clock::now();
         let mut questions = JoinSet::new();

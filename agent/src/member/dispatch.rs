@@ -48,14 +48,9 @@ impl Member {
     fn order(&mut self, action: Action, position: Position) {
         match action {
             Action::Write { task, txn } => self.commit(task, txn),
-            Action::Hold(goal) => self.hold(goal),
+            Action::Lease(goal) => self.set_lease(goal),
             Action::Start(job) => self.start_job(job),
-            Action::Cancel(id) => {
-                if let Some(job) = self.observation.job.as_mut().filter(|job| job.id == id) {
-                    job.cancelled = true;
-                }
-                self.postgres.cancel(id);
-            }
+            Action::Cancel(id) => self.cancel_job(id),
             Action::Arm { epoch, deadline } => {
                 self.deadlines.armed(epoch);
                 told(
@@ -93,15 +88,19 @@ impl Member {
                 self.begin(Task::Lineage);
                 self.postgres.lineage(leader, upstream);
             }
-            Action::AskFailsafe { peers, slots, hold } => self.ask_failsafe(peers, slots, hold),
-            Action::Promise(epoch) => {
-                self.begin(Task::Promise);
-                self.postgres.promise(epoch);
+            Action::AskFailsafe {
+                peers,
+                slots,
+                grant_length,
+            } => self.ask_failsafe(peers, slots, grant_length),
+            Action::CutOff(epoch) => {
+                self.begin(Task::CutOff);
+                self.postgres.cut_off(epoch);
             }
             Action::Withdraw(epoch) => self.withdraw(epoch),
             Action::NoteWalEpoch(epoch) => self.postgres.note_wal_epoch(epoch),
             Action::NoteLed(led) => self.postgres.note_led(led),
-            Action::ForgetTimePromised { before } => self.postgres.forget_time_promised(before),
+            Action::ForgetGrant { before } => self.postgres.forget_grant(before),
             Action::ClearMark => {
                 self.begin(Task::ClearMark);
                 self.postgres.clear_mark();
@@ -109,7 +108,7 @@ impl Member {
             Action::ResumeReplay => self.postgres.resume_replay(),
             Action::EndReceiver(limit) => self.postgres.end_receiver(limit),
             Action::Callback { event, role } => self.postgres.callback(event, role),
-            Action::Answer { wish, outcome } => self.answer(wish, outcome),
+            Action::Answer { request, outcome } => self.answer(request, outcome),
             Action::Log { level, text } => self.log(level, &text),
             Action::Exit { code, why } => self.exit = Some((self.exit_status(code), why)),
         }
@@ -143,7 +142,14 @@ impl Member {
         self.postgres.run(id, job, bounded);
     }
 
-    fn hold(&mut self, goal: LeaseGoal) {
+    fn cancel_job(&mut self, id: JobId) {
+        if let Some(job) = self.observation.job.as_mut().filter(|job| job.id == id) {
+            job.cancelled = true;
+        }
+        self.postgres.cancel(id);
+    }
+
+    fn set_lease(&mut self, goal: LeaseGoal) {
         let leads = !matches!(goal, LeaseGoal::Session { .. });
         let timing = self.settings.cluster.timing;
         if leads && !self.settings.cluster.pause {
@@ -186,7 +192,7 @@ impl Member {
         self.begin(task);
         let (etcd, done) = (self.etcd.clone(), self.done.clone());
         let (record, orders) = self.holder.sending(&txn, clock::now());
-        self.hold_as_ordered(orders);
+        self.lease_as_ordered(orders);
         let label = label(task);
         tokio::spawn(async move {
             let outcome = etcd.commit(&txn, etcd.client().patient(COMMIT_LIMIT)).await;
@@ -259,7 +265,7 @@ impl Member {
         &mut self,
         peers: BTreeMap<MemberName, String>,
         slots: BTreeMap<String, u64>,
-        hold: Option<Duration>,
+        grant_length: Option<Duration>,
     ) {
         self.begin(Task::AskFailsafe);
         let message = FailsafeMessage {
@@ -267,7 +273,7 @@ impl Member {
             conn_url: self.settings.conn_url.clone(),
             api_url: self.settings.api_url.clone(),
             slots,
-            hold,
+            grant_length,
         };
         let (client, done) = (self.peers.clone(), self.done.clone());
         let cluster = self.cluster();
@@ -302,21 +308,21 @@ impl Member {
             return;
         };
         let txn = transactions::withdraw(view, &self.settings);
-        self.begin(Task::Promise);
+        self.begin(Task::CutOff);
         let (etcd, done, postgres) = (self.etcd.clone(), self.done.clone(), self.postgres.clone());
         tokio::spawn(async move {
             match etcd.commit(&txn, etcd.client().patient(COMMIT_LIMIT)).await {
                 // The `postgres` module reports when this task has finished.
                 TxnOutcome::Committed(_) => postgres.withdraw(epoch),
                 other => {
-                    let report = Done::plain(Task::Promise, TaskResult::Txn(other));
+                    let report = Done::plain(Task::CutOff, TaskResult::Txn(other));
                     let _ = done.send(report).await;
                 }
             }
         });
     }
 
-    pub(super) fn answer(&mut self, wish: OperatorRequest, outcome: RequestOutcome) {
+    pub(super) fn answer(&mut self, request: OperatorRequest, outcome: RequestOutcome) {
         let (code, text) = match outcome {
             // `Started` occurs only for a scheduled restart, for which no client is waiting.
             RequestOutcome::Done | RequestOutcome::Started => {
@@ -324,16 +330,16 @@ impl Member {
             }
             RequestOutcome::Refused(why) | RequestOutcome::Failed(why) => (503, why),
         };
-        match wish {
+        match request {
             OperatorRequest::Restart(id) => {
-                self.observation.wishes.restart = None;
+                self.observation.requests.restart = None;
                 self.reply(id, (code, text));
             }
             OperatorRequest::Reinitialize(id) => {
-                self.observation.wishes.reinitialize = None;
+                self.observation.requests.reinitialize = None;
                 self.reply(id, (code, text));
             }
-            OperatorRequest::ScheduledRestart => self.observation.wishes.scheduled_restart = None,
+            OperatorRequest::ScheduledRestart => self.observation.requests.scheduled_restart = None,
         }
     }
 
@@ -342,18 +348,18 @@ impl Member {
     /// gets the reason as an error.
     pub(super) fn answer_for_copy(&mut self, id: JobId, failed: Option<&Failure>) {
         let running = self.observation.job.as_ref().filter(|job| job.id == id);
-        if let Some(Job::Reinitialize { wish, .. }) = running.map(|running| &running.job)
-            && let Some(wish) = *wish
+        if let Some(Job::Reinitialize { request, .. }) = running.map(|running| &running.job)
+            && let Some(request) = *request
         {
             let refused = |failure| (503, format!("reinitialize failed: {failure}"));
             let started = || (200, "reinitialize started".into());
-            self.reply(wish, failed.map_or_else(started, refused));
+            self.reply(request, failed.map_or_else(started, refused));
         }
     }
 
     /// Answers the client that made this request, if it was not answered yet.
-    fn reply(&mut self, wish: u64, answer: (u16, String)) {
-        if let Some(reply) = self.replies.remove(&wish) {
+    fn reply(&mut self, request: u64, answer: (u16, String)) {
+        if let Some(reply) = self.replies.remove(&request) {
             // The client may have disconnected.
             let _ = reply.send(answer);
         }

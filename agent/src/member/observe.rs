@@ -78,7 +78,7 @@ impl Member {
             }
             LeaseEvent::Record(held) => {
                 let orders = holder::renewed(&mut self.observation, held);
-                self.hold_as_ordered(orders);
+                self.lease_as_ordered(orders);
             }
             LeaseEvent::RecordLost { epoch, why } => {
                 tracing::error!("this member has lost the leader lock of epoch {epoch}: {why}");
@@ -114,7 +114,7 @@ impl Member {
         self.observation.dcs.view = Some(view);
         self.trust.snapshot(&mut self.observation.dcs, moment());
         let orders = self.holder.adopt(&mut self.observation, &self.settings.me);
-        self.hold_as_ordered(orders);
+        self.lease_as_ordered(orders);
         self.last_seen = clock::wall();
         self.dynamic_may_have_changed();
     }
@@ -256,7 +256,7 @@ impl Member {
         if let Some(claim) = record {
             let (o, me) = (&mut self.observation, &self.settings.me);
             let orders = self.holder.written(o, me, claim, &result);
-            self.hold_as_ordered(orders);
+            self.lease_as_ordered(orders);
         }
         if let TaskResult::Failed(why) | TaskResult::Refused(why) = &result {
             problems.push(format!("{}: {why}", label(task)));
@@ -273,12 +273,12 @@ impl Member {
                 tracing::warn!("{text}");
             }
         }
-        if let TaskResult::Promised(promise) = &result {
+        if let TaskResult::CutOff(cut_off) = &result {
             // This standby has disconnected from the leader and recorded that on disk. Only now may
             // it publish the disconnection (its cut-off) in etcd (S19).
             if let Some(view) = &self.observation.dcs.view {
-                let txn = transactions::promise(view, &self.settings, promise);
-                return self.commit(Task::Promise, txn);
+                let txn = transactions::cut_off(view, &self.settings, cut_off);
+                return self.commit(Task::CutOff, txn);
             }
         }
         self.observation.in_flight.remove(&task);

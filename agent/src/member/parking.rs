@@ -23,7 +23,7 @@ use tokio::sync::{mpsc, watch};
 impl Member {
     /// Begins the shutdown. If the agent is stopping anyway, it does not come back.
     pub(super) fn park(&mut self) {
-        if !std::mem::replace(&mut self.observation.wishes.shutdown, true) {
+        if !std::mem::replace(&mut self.observation.requests.shutdown, true) {
             tracing::info!("shutting down: an upgrade or a restore parks this member");
             self.parking = true;
             // The leader has stopped first, so nobody would remove a standby from `/sync`.

@@ -37,9 +37,9 @@ impl Member {
     pub(super) fn inherit_scheduled_restart(&mut self, view: &ClusterView) {
         let key = view.member(&self.settings.me);
         let stored = key.and_then(|key| key.scheduled_restart.as_ref()?.as_object());
-        let wishes = &mut self.observation.wishes;
+        let requests = &mut self.observation.requests;
         let Some(mut fields) = stored
-            .filter(|_| wishes.scheduled_restart.is_none())
+            .filter(|_| requests.scheduled_restart.is_none())
             .cloned()
         else {
             return;
@@ -49,8 +49,8 @@ impl Member {
         let started = fields.shift_remove("postmaster_start_time");
         let started = started.and_then(|time| time.as_str().map(str::to_owned));
         let body = RestartBody::parse(&fields, false, crate::clock::wall()).ok();
-        wishes.scheduled_restart = body.and_then(|body| scheduled(body, started));
-        match &wishes.scheduled_restart {
+        requests.scheduled_restart = body.and_then(|body| scheduled(body, started));
+        match &requests.scheduled_restart {
             Some(restart) => {
                 tracing::info!("the restart at {} is still scheduled", restart.schedule)
             }
@@ -62,8 +62,8 @@ impl Member {
 
     /// Cancels the restart that is being prepared, or else the scheduled one.
     fn cancel_restart(&mut self) -> (u16, String) {
-        let wishes = &mut self.observation.wishes;
-        let requested = wishes.restart.as_ref().map(|wish| wish.id);
+        let requests = &mut self.observation.requests;
+        let requested = requests.restart.as_ref().map(|request| request.id);
         if let Some(id) = requested.filter(|_| self.memory.prepares(PlannedChange::Restart)) {
             let text = String::from("restart cancelled");
             self.answer(
@@ -72,7 +72,7 @@ impl Member {
             );
             return (200, text);
         }
-        match wishes.scheduled_restart.take() {
+        match requests.scheduled_restart.take() {
             Some(_) => (200, String::from("scheduled restart deleted")),
             None => (404, String::from("no restarts are scheduled")),
         }
@@ -90,21 +90,21 @@ impl Member {
 
     fn restart(&mut self, body: RestartBody, reply: ReplyTo) {
         if let Some(restart) = scheduled(body.clone(), self.postmaster_start_time()) {
-            if self.observation.wishes.scheduled_restart.is_some() {
+            if self.observation.requests.scheduled_restart.is_some() {
                 return respond(reply, (409, "Another restart is already scheduled".into()));
             }
-            self.observation.wishes.scheduled_restart = Some(restart);
+            self.observation.requests.scheduled_restart = Some(restart);
             return respond(reply, (202, "Restart scheduled".into()));
         }
         if let Some(busy) = self.busy() {
             return respond(reply, busy);
         }
-        if self.observation.wishes.restart.is_some() {
+        if self.observation.requests.restart.is_some() {
             return respond(reply, (503, "restart already in progress".into()));
         }
-        self.next_wish += 1;
-        let id = self.next_wish;
-        self.observation.wishes.restart = Some(RequestedRestart {
+        self.next_request += 1;
+        let id = self.next_request;
+        self.observation.requests.restart = Some(RequestedRestart {
             id,
             timeout: body.timeout,
             now: body.raw.get("now") == Some(&true.into()),
@@ -120,15 +120,15 @@ impl Member {
         let starts = matches!(postgres.process, Process::Alive { .. })
             && matches!(postgres.sql, Sql::Rejecting)
             && postgres.signal_file;
-        if !starts || self.busy().is_some() || self.observation.wishes.restart.is_some() {
+        if !starts || self.busy().is_some() || self.observation.requests.restart.is_some() {
             return;
         }
         tracing::info!(
             "restarting PostgreSQL, which is still starting, with the new restore_command"
         );
-        self.next_wish += 1;
-        self.observation.wishes.restart = Some(RequestedRestart {
-            id: self.next_wish,
+        self.next_request += 1;
+        self.observation.requests.restart = Some(RequestedRestart {
+            id: self.next_request,
             timeout: None,
             now: false,
         });
@@ -150,13 +150,13 @@ impl Member {
             job.cancelled = true;
             self.postgres.cancel(job.id);
         }
-        self.next_wish += 1;
-        self.observation.wishes.reinitialize = Some(RequestedReinit {
-            id: self.next_wish,
+        self.next_request += 1;
+        self.observation.requests.reinitialize = Some(RequestedReinit {
+            id: self.next_request,
             from_leader,
         });
         // The client gets its answer when the clone begins, or when it is clear that it cannot begin.
-        self.replies.insert(self.next_wish, reply);
+        self.replies.insert(self.next_request, reply);
     }
 
     /// Responds to a primary that cannot reach etcd and asks whether it may continue (`failsafe_mode`).
@@ -172,7 +172,7 @@ impl Member {
         }
         let postgres = self.postgres.clone();
         tokio::spawn(async move {
-            let kept = postgres.promise_time(now.boot).await;
+            let kept = postgres.store_grant(now.boot).await;
             let refused = |why| {
                 (
                     500,

@@ -6,23 +6,23 @@ use proto::core::seen::{Job, Urgency};
 
 impl Member {
     pub(super) fn terminate(&mut self) {
-        let wishes = &mut self.observation.wishes;
+        let requests = &mut self.observation.requests;
         let was_parking = std::mem::take(&mut self.parking);
-        if std::mem::replace(&mut wishes.shutdown, true) && !was_parking {
-            wishes.urgency = Urgency::Now;
+        if std::mem::replace(&mut requests.shutdown, true) && !was_parking {
+            requests.urgency = Urgency::Now;
             return;
         }
         tracing::info!("shutting down: received a signal to terminate");
         systemd::stopping();
         if systemd::listens() {
-            wishes.urgency = Urgency::Awaited;
+            requests.urgency = Urgency::Awaited;
         }
     }
 
     /// Keeps systemd waiting during the preparation and the shutdown checkpoint. Both end by themselves when they make
     /// no progress; the archiving after them does not.
     pub(super) fn report_shutdown(&self) {
-        if !self.observation.wishes.shutdown || self.parking {
+        if !self.observation.requests.shutdown || self.parking {
             return;
         }
         let job = self.observation.job.as_ref();

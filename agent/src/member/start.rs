@@ -310,7 +310,7 @@ fn assemble(parts: Parts) -> (Member, Channels) {
         etcd_logged_away: false,
         last_seen: proto::time::WallTime::default(),
         next_job: 0,
-        next_wish: 0,
+        next_request: 0,
         holder: Default::default(),
         deadlines,
         grant: Default::default(),

@@ -50,7 +50,7 @@ impl Deadlines {
     }
 
     fn extend(&self, epoch: Epoch, deadline: MonoTime) {
-        // With `/leader` as the leader lock, renewals report zero as the epoch (leadership number),
+        // With `/leader` as the leader lock, renewals report zero as the epoch,
         // so use the epoch from the HA loop.
         let epoch = match epoch {
             Epoch(0) => Epoch(self.epoch.load(Ordering::Acquire)),
@@ -90,7 +90,7 @@ impl Member {
     }
 
     /// Carries out the requests of the [`Holder`], which tracks this member's leader lease.
-    pub(super) fn hold_as_ordered(&self, orders: Vec<Order>) {
+    pub(super) fn lease_as_ordered(&self, orders: Vec<Order>) {
         for order in orders {
             match order {
                 Order::Renew(record, held) => self.etcd.keeper().adopt_record(record, held),

@@ -203,11 +203,11 @@ impl Driver {
             Order::Lineage(leader, from) => {
                 self.task(Task::Lineage, |shared| tasks::lineage(shared, leader, from));
             }
-            Order::Promise(epoch) => {
-                self.task(Task::Promise, move |shared| tasks::promise(shared, epoch));
+            Order::CutOff(epoch) => {
+                self.task(Task::CutOff, move |shared| tasks::cut_off(shared, epoch));
             }
             Order::Withdraw(epoch) => {
-                self.task(Task::Promise, move |shared| tasks::withdraw(shared, epoch));
+                self.task(Task::CutOff, move |shared| tasks::withdraw(shared, epoch));
             }
             Order::ClearMark => self.task(Task::ClearMark, tasks::clear_mark),
             Order::NoteWalEpoch(epoch) => self
@@ -218,9 +218,9 @@ impl Driver {
                 .aside("store the leader epoch in garden.state", move |shared| {
                     cut_off::note_led(shared, led)
                 }),
-            Order::ForgetTimePromised(before) => self.aside(
+            Order::ForgetGrant(before) => self.aside(
                 "remove the failsafe grant from garden.state",
-                move |shared| cut_off::forget_time_promised(shared, before),
+                move |shared| cut_off::forget_grant(shared, before),
             ),
             Order::ResumeReplay => self.aside("resume replay", tasks::resume_replay),
             Order::EndReceiver(limit) => self.aside("terminate the WAL receiver", move |shared| {
@@ -320,9 +320,9 @@ async fn carry_out_job(cx: &JobCx, job: &Job) -> Result<JobEnd, JobError> {
             source,
             follow,
             basebackup_only,
-            wish,
+            request,
         } => {
-            let by = wish.map_or(wipe::By::Agent, |_| wipe::By::Operator);
+            let by = request.map_or(wipe::By::Agent, |_| wipe::By::Operator);
             clone::again(cx, source, follow, *basebackup_only, by).await
         }
         Job::StartPrimary { timeout } => start::primary(cx, *timeout).await,
@@ -349,7 +349,7 @@ async fn carry_out_job(cx: &JobCx, job: &Job) -> Result<JobEnd, JobError> {
         Job::Promote { epoch: _, above } => promote::run(cx, *above).await,
         Job::Restart {
             timeout,
-            wish: _,
+            request: _,
             follow,
         } => follow::again(cx, follow, *timeout).await,
         Job::Follow { follow } => follow::run(cx, follow).await,

@@ -41,11 +41,11 @@ pub(super) enum Order {
     Prewarm(Vec<Upstream>),
     Slots(SlotPlan),
     Lineage(MemberName, Upstream),
-    Promise(Epoch),
+    CutOff(Epoch),
     Withdraw(Epoch),
     NoteWalEpoch(Epoch),
     NoteLed(Led),
-    ForgetTimePromised(MonoTime),
+    ForgetGrant(MonoTime),
     ClearMark,
     ResumeReplay,
     EndReceiver(Duration),
@@ -162,8 +162,8 @@ impl Postgres {
     /// Disconnects this standby from the leader of `epoch` before a failover: records the
     /// disconnection on disk, stops replication and reads the final WAL position. Reports
     /// `Task::Promise` with `TaskResult::Promised`.
-    pub fn promise(&self, epoch: Epoch) {
-        self.order(Order::Promise(epoch));
+    pub fn cut_off(&self, epoch: Epoch) {
+        self.order(Order::CutOff(epoch));
     }
 
     /// Removes the cut-off (the recorded disconnection from the old leader) from disk, after its etcd key was deleted.
@@ -189,14 +189,14 @@ impl Postgres {
     ///
     /// # Errors
     /// The state file could not be written.
-    pub async fn promise_time(&self, at: MonoTime) -> Result<(), String> {
-        cut_off::promise_time(&self.shared, at).await
+    pub async fn store_grant(&self, at: MonoTime) -> Result<(), String> {
+        cut_off::store_grant(&self.shared, at).await
     }
 
     /// Removes from disk the time at which this member last accepted `POST /failsafe`, unless that
     /// time is later than `before`. Later monitoring samples show the result.
-    pub fn forget_time_promised(&self, before: MonoTime) {
-        self.order(Order::ForgetTimePromised(before));
+    pub fn forget_grant(&self, before: MonoTime) {
+        self.order(Order::ForgetGrant(before));
     }
 
     /// Removes the marker file of an unfinished bootstrap. Reports `Task::ClearMark`.

@@ -144,10 +144,10 @@ pub(super) async fn lineage(shared: Arc<Shared>, leader: MemberName, from: Upstr
 
 /// Disconnects this standby from the leader of `epoch` before a failover, and records the
 /// disconnection on disk.
-pub(super) async fn promise(shared: Arc<Shared>, epoch: Epoch) -> TaskResult {
+pub(super) async fn cut_off(shared: Arc<Shared>, epoch: Epoch) -> TaskResult {
     cut_off::give(&shared, epoch)
         .await
-        .map_or_else(TaskResult::Failed, TaskResult::Promised)
+        .map_or_else(TaskResult::Failed, TaskResult::CutOff)
 }
 
 /// Withdraws the cut-off (the recorded disconnection from the old leader), so that this standby may replicate again.

@@ -72,7 +72,7 @@ pub(super) async fn cancel_restart(
     State(shared): State<Arc<Shared>>,
     Now(published): Now,
 ) -> Answer {
-    if published.wishes.scheduled_restart.is_none() && published.preparation.is_none() {
+    if published.requests.scheduled_restart.is_none() && published.preparation.is_none() {
         return Answer::text(404, "no restarts are scheduled");
     }
     let request = |reply| RestRequest::CancelScheduledRestart { reply };

@@ -222,7 +222,7 @@ pub(super) async fn garden_document(shared: &Shared, published: &Published) -> V
         "cause": published.cause,
         "advice": advice,
         "lease_remaining_ms": left,
-        "held_back": published.hold_back,
+        "held_back": published.unready,
         "goal": published.goal,
         "job": published.job,
         "preparation": published.preparation.as_ref().map(ToString::to_string),

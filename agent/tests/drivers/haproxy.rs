@@ -118,7 +118,7 @@ async fn haproxy_finds_the_leader_with_every_kind_of_check() {
     wait_for(stats, &all("DOWN", "UP")).await;
     server.publish(|p| {
         *p = leader(&server.etcd);
-        p.hold_back = Some("what was recovered has not reached enough standbys yet".into());
+        p.unready = Some("what was recovered has not reached enough standbys yet".into());
     });
     wait_for(stats, &all("DOWN", "DOWN")).await;
 }

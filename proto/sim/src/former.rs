@@ -18,8 +18,8 @@ pub fn decide_with(
             s.cluster.use_slots = true;
             decide(&one_vote_less(o), m, &s)
         }
-        Mutation::PromiseWithoutCompare
-        | Mutation::PromiseForgotten
+        Mutation::CutOffWithoutCompare
+        | Mutation::CutOffForgotten
         | Mutation::WithdrawDiskFirst
         | Mutation::LowerBoundTrusted => decide(&without_second_guards(o, s), m, s),
         Mutation::ListShrinks if leads_by_record(o, s) => {
@@ -35,7 +35,7 @@ pub fn decide_with(
                 s,
             )
         }
-        Mutation::PromiseKept if has_enough_promises(o, s) => {
+        Mutation::CutOffKept if has_enough_cut_offs(o, s) => {
             let (mut decision, memory) = decide(o, m, s);
             let stays = |action: &Action| !matches!(action, Action::Withdraw(_));
             decision.actions.retain(stays);
@@ -69,8 +69,8 @@ fn without_second_guards(o: &Observation, s: &Settings) -> Observation {
         .view
         .as_mut()
         .and_then(|view| view.fences.get_mut(&s.me));
-    if let Some(key) = key.filter(|_| o.postgres.promised.is_none()) {
-        key.promise.epoch = proto::ids::Epoch(0);
+    if let Some(key) = key.filter(|_| o.postgres.cut_off_epoch.is_none()) {
+        key.cut_off.epoch = proto::ids::Epoch(0);
     }
     o
 }
@@ -81,7 +81,7 @@ fn leads_by_record(o: &Observation, s: &Settings) -> bool {
     record.is_some_and(|entry| entry.record.owner == s.me)
 }
 
-fn has_enough_promises(o: &Observation, s: &Settings) -> bool {
+fn has_enough_cut_offs(o: &Observation, s: &Settings) -> bool {
     o.dcs.view.as_ref().is_some_and(|view| {
         let epoch = view.record.as_ref().map(|entry| entry.record.epoch);
         epoch.is_some_and(|epoch| cut_offs::takeover_set(view, &s.cluster, epoch, 0).is_ok())

@@ -346,7 +346,7 @@ impl World {
         }
         self.earned(n, held.epoch, held.sent_at + held.length);
         let orders = holder::renewed(&mut self.agent(n).o, held);
-        self.hold_as_ordered(n, orders);
+        self.lease_as_ordered(n, orders);
         self.decide(n);
     }
 }

@@ -90,17 +90,17 @@ impl World {
                 rewrite(&mut txn, &Key::Record, same_epoch);
             }
             (Mutation::SyncWithoutCompare, Task::Sync)
-            | (Mutation::PromiseWithoutCompare, Task::Promise)
+            | (Mutation::CutOffWithoutCompare, Task::CutOff)
             | (Mutation::TimelineWithoutCompare, Task::History)
             | (Mutation::InitializeWithoutCompare, Task::Initialize) => txn.when.clear(),
             (Mutation::InitializeWithoutCompare, Task::Lock) if puts(&txn, &Key::Initialize) => {
                 txn.when.clear();
             }
             (Mutation::FenceNotCompared, Task::Lock) => {
-                let promise = |c: &Compare| matches!(c, Compare::Unchanged(Key::Fence(_), _));
-                if txn.when.iter().any(promise) {
+                let cut_off = |c: &Compare| matches!(c, Compare::Unchanged(Key::Fence(_), _));
+                if txn.when.iter().any(cut_off) {
                     txn.when
-                        .retain(|c| !promise(c) && !matches!(c, Compare::Unchanged(Key::Sync, _)));
+                        .retain(|c| !cut_off(c) && !matches!(c, Compare::Unchanged(Key::Sync, _)));
                 }
             }
             _ => {}

@@ -39,14 +39,14 @@ mutations! {
     CheckWithoutCompare = "a check ignores challenges",
     FenceNotCompared = "the takeover does not compare the cut-offs",
     SyncWithoutCompare = "/sync is written unconditionally",
-    PromiseWithoutCompare = "a cut-off is published over whatever came later",
+    CutOffWithoutCompare = "a cut-off is published over whatever came later",
     WithdrawWithoutCompare = "a cut-off is withdrawn after it was counted",
     TimelineWithoutCompare = "the number of a timeline is taken whatever /history says",
     InitializeWithoutCompare = "a cluster is bootstrapped although another one exists",
     EpochReused = "a takeover keeps the epoch",
     // Standbys' disconnections from the leader (cut-offs), and WAL positions.
-    PromiseForgotten = "a restarted agent has forgotten its cut-off",
-    PromiseKept = "a cut-off is not withdrawn once there are enough of them",
+    CutOffForgotten = "a restarted agent has forgotten its cut-off",
+    CutOffKept = "a cut-off is not withdrawn once there are enough of them",
     StreamNotCut = "a cut-off does not disconnect the stream",
     WithdrawDiskFirst = "the disk forgets a cut-off before etcd does",
     EpochUntold = "a primary that finds etcd emptied is not told that others have led since",
@@ -61,7 +61,7 @@ mutations! {
     // Synchronous replication.
     NamesUnproved = "a standby counts before it has proved itself",
     NamesEmptyAtPromotion = "a promotion leaves synchronous_standby_names empty",
-    HoldBackIgnored = "clients are let in while recovered WAL is not on a quorum",
+    UnreadyIgnored = "clients are let in while recovered WAL is not on a quorum",
     // Failsafe mode.
     FailsafeMajority = "one member's failsafe grant counts for all members",
     FailsafeForgotten = "a member takes over despite its failsafe grant",

@@ -31,7 +31,7 @@ const TIMELY_IN_ETCD: T = 25 * SEC;
 #[derive(Clone, Debug, Default)]
 pub struct Requests {
     /// Requests to one member, by their numbers.
-    wishes: BTreeMap<u64, T>,
+    requests: BTreeMap<u64, T>,
     /// The time of the switchover or failover request.
     handover: T,
     /// For each leader, when it began to prepare a stop, and when it last did so.
@@ -42,9 +42,12 @@ impl World {
     /// Fails the run if a job executes a request that is too old.
     pub fn is_timely(&mut self, n: usize, job: &Job) {
         let asked = match job {
-            Job::Restart { wish: Some(id), .. } | Job::Reinitialize { wish: Some(id), .. } => {
-                self.people.wishes.get(id).map(|at| (*at, TIMELY))
+            Job::Restart {
+                request: Some(id), ..
             }
+            | Job::Reinitialize {
+                request: Some(id), ..
+            } => self.people.requests.get(id).map(|at| (*at, TIMELY)),
             // A stop that is ordered again continues a request that began in time.
             Job::Stop {
                 why: StopReason::Switchover | StopReason::ManualFailover,
@@ -101,12 +104,12 @@ impl World {
     /// A request that this member neither executes nor refuses, if there is one.
     pub fn left_undone(&self, n: usize) -> Option<String> {
         let agent = self.nodes[n].agent.as_ref()?;
-        let (wishes, done) = (&agent.o.wishes, &agent.m);
-        let restart = wishes.restart.as_ref().map(|wish| wish.id);
-        let copy = wishes.reinitialize.as_ref().map(|wish| wish.id);
+        let (requests, done) = (&agent.o.requests, &agent.m);
+        let restart = requests.restart.as_ref().map(|request| request.id);
+        let copy = requests.reinitialize.as_ref().map(|request| request.id);
         let waits = restart.filter(|id| done.requests.restart_done != Some(*id));
         let waits = waits.or(copy.filter(|id| done.requests.copy_done != Some(*id)));
-        waits.map(|id| format!("n{n} keeps request {id}: {wishes:?}"))
+        waits.map(|id| format!("n{n} keeps request {id}: {requests:?}"))
     }
 
     /// Whether the member accepts requests, which needs a running agent.
@@ -117,7 +120,7 @@ impl World {
 
     fn new_request(&mut self) -> u64 {
         self.requests += 1;
-        self.people.wishes.insert(self.requests, self.now);
+        self.people.requests.insert(self.requests, self.now);
         self.requests
     }
 
@@ -129,9 +132,10 @@ impl World {
         let id = self.new_request();
         let agent = self.agent(n);
         let job = agent.o.job.as_ref().map(|running| &running.job);
-        if matches!(job, None | Some(Job::StartStandby { .. })) && agent.o.wishes.restart.is_none()
+        if matches!(job, None | Some(Job::StartStandby { .. }))
+            && agent.o.requests.restart.is_none()
         {
-            agent.o.wishes.restart = Some(RequestedRestart {
+            agent.o.requests.restart = Some(RequestedRestart {
                 id,
                 timeout: None,
                 now: false,
@@ -182,7 +186,7 @@ impl World {
         let agent = self.agent(n);
         // With `force`: the running job is cancelled.
         let running = agent.o.job.as_ref().map(|running| running.id);
-        agent.o.wishes.reinitialize = Some(RequestedReinit { id, from_leader });
+        agent.o.requests.reinitialize = Some(RequestedReinit { id, from_leader });
         if let Some(running) = running {
             self.cancel_job(n, running);
         }
@@ -209,8 +213,8 @@ impl World {
                     let rule = a.m.last_rule.as_ref();
                     let stuck = matches!(rule, "diverged" | "left-alone")
                         || later && matches!(rule, "following" | "wait-recopy");
-                    let asked = a.o.wishes.reinitialize.as_ref();
-                    stuck && asked.is_none_or(|wish| a.m.requests.copy_done == Some(wish.id))
+                    let asked = a.o.requests.reinitialize.as_ref();
+                    stuck && asked.is_none_or(|request| a.m.requests.copy_done == Some(request.id))
                 });
             if asks {
                 self.trace.reach("operator-copies-anew");

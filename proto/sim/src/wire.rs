@@ -355,7 +355,7 @@ impl World {
             }
             (For::Withdraw(..), _) => {
                 let unknown = TaskResult::Txn(TxnOutcome::Unknown("no answer".into()));
-                self.task_done(n, Task::Promise, unknown, None);
+                self.task_done(n, Task::CutOff, unknown, None);
             }
             (For::List, Some(Rep::Read(snapshot, log))) => self.listed(n, &snapshot, log),
             (For::List, _) => self.list_failed(n),

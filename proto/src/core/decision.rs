@@ -42,14 +42,15 @@ pub struct Standing {
     #[serde(default)]
     pub writable: bool,
     /// Why the primary's health checks return 503 although we hold the lock (guarantee S9).
-    pub hold_back: Option<String>,
+    #[serde(rename = "hold_back")]
+    pub unready: Option<String>,
     /// Failsafe mode is extending our leader lease, or we have agreed not to take over from a
     /// leader that cannot reach etcd.
     pub failsafe_active: bool,
     /// When our lease expires. Also set during a handover.
     #[serde(default)]
     pub lease_until: Option<MonoTime>,
-    /// The highest epoch (leadership number) that we know. It shows a primary whether another
+    /// The highest epoch that we know. It shows a primary whether another
     /// member has led since (guarantee S23).
     #[serde(default)]
     pub epoch: Epoch,
@@ -82,7 +83,8 @@ pub enum Action {
         txn: Txn,
     },
     /// Set the leases that the renewal thread keeps alive from now on. Every decision repeats this action.
-    Hold(LeaseGoal),
+    #[serde(rename = "Hold")]
+    Lease(LeaseGoal),
     /// Start a job (a long operation on PostgreSQL). Ordered only while no other job runs.
     Start(Job),
     /// Cancel the job, if its current phase allows that.
@@ -135,21 +137,24 @@ pub enum Action {
         /// Our slots and positions.
         slots: BTreeMap<String, u64>,
         /// For how long the granting member must not take over; `None` means `ttl`.
-        hold: Option<Duration>,
+        #[serde(rename = "hold")]
+        grant_length: Option<Duration>,
     },
     /// Disconnect from the leader of this epoch (a cut-off): record that on disk, stop streaming,
     /// read the final WAL position, then write `/fence/<me>` (guarantee S19).
-    Promise(Epoch),
+    #[serde(rename = "Promise")]
+    CutOff(Epoch),
     /// Undo the disconnection from the leader (the cut-off): first in `/fence/<me>`, then on disk. Only then may the
     /// member stream again.
     Withdraw(Epoch),
-    /// Store on disk the epoch (leadership number) of the leader whose WAL was received.
+    /// Store on disk the epoch of the leader whose WAL was received.
     NoteWalEpoch(Epoch),
-    /// Store on disk that this server is the leader of this epoch (leadership number), and that its WAL belongs to it.
+    /// Store on disk that this server is the leader of this epoch, and that its WAL belongs to it.
     NoteLed(Led),
     /// Record on disk that no failsafe grant is in force, unless one was given after `before`
     /// (guarantee S20).
-    ForgetTimePromised {
+    #[serde(rename = "ForgetTimePromised")]
+    ForgetGrant {
         /// A time on this machine's boot clock.
         before: MonoTime,
     },
@@ -171,7 +176,8 @@ pub enum Action {
     /// Report the outcome of an operator's request to the caller.
     Answer {
         /// The request.
-        wish: OperatorRequest,
+        #[serde(rename = "wish")]
+        request: OperatorRequest,
         /// The outcome of the request.
         outcome: RequestOutcome,
     },
@@ -205,8 +211,8 @@ impl Action {
             Self::AskPeers { .. } => Some(Task::Peers),
             Self::AskLineage { .. } => Some(Task::Lineage),
             Self::AskFailsafe { .. } => Some(Task::AskFailsafe),
-            Self::Promise(_) | Self::Withdraw(_) => Some(Task::Promise),
-            Self::Hold(_)
+            Self::CutOff(_) | Self::Withdraw(_) => Some(Task::CutOff),
+            Self::Lease(_)
             | Self::Start(_)
             | Self::Cancel(_)
             | Self::Arm { .. }
@@ -214,7 +220,7 @@ impl Action {
             | Self::Fence
             | Self::NoteWalEpoch(_)
             | Self::NoteLed(_)
-            | Self::ForgetTimePromised { .. }
+            | Self::ForgetGrant { .. }
             | Self::ResumeReplay
             | Self::EndReceiver(_)
             | Self::Callback { .. }

@@ -64,7 +64,7 @@ pub enum Basis {
 /// unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// A request from an older epoch (leadership number) must not move the lease deadline of a
+    /// A request from an older epoch must not move the lease deadline of a
     /// newer epoch.
     #[error("epoch {asked} is below epoch {known}")]
     LowerEpoch {

@@ -58,7 +58,7 @@ impl Holder {
         kept: &[u8],
     ) -> Self {
         let kept = serde_json::from_slice::<Kept>(kept).ok();
-        // Remember the guardian's epoch (leadership number). The guardian refuses lower epochs,
+        // Remember the guardian's epoch. The guardian refuses lower epochs,
         // even after its deadline has passed and `/record` was deleted.
         o.guardian.epoch = kept.map_or(Epoch(0), |kept| kept.epoch);
         o.guardian.session = session;

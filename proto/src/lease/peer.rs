@@ -138,7 +138,7 @@ impl Grant {
         let record = o.dcs.view.as_ref().and_then(|view| view.record.as_ref());
         let wait_ms = record.map_or(0, |entry| entry.record.wait_ms());
         let most = Duration::from_millis(wait_ms.max(s.cluster.native.wait_ms)).max(ttl);
-        let asked = caller.hold.unwrap_or(ttl);
+        let asked = caller.grant_length.unwrap_or(ttl);
         if asked > most {
             // Refuse instead of granting less time, because the leader relies on the full duration
             // that it requested.
@@ -148,12 +148,12 @@ impl Grant {
         self.update(o, now);
         let before = o.failsafe_caller.as_ref();
         let left = before.map_or(Duration::ZERO, |before| now.boot.until(before.until(ttl)));
-        let store = caller.hold.is_none() && o.postgres.data_dir == DataDir::Initialised;
+        let store = caller.grant_length.is_none() && o.postgres.data_dir == DataDir::Initialised;
         self.given = now;
         o.failsafe_caller = Some(FailsafeCaller {
             at: now.boot,
             // Store the duration, so that lowering `ttl` cannot shorten a grant that was already given.
-            hold: Some(asked.max(left)),
+            grant_length: Some(asked.max(left)),
             ..caller
         });
         Ok(store)
@@ -227,7 +227,7 @@ mod tests {
             conn_url: String::new(),
             api_url: String::new(),
             slots: Default::default(),
-            hold: hold_s.map(Duration::from_secs),
+            grant_length: hold_s.map(Duration::from_secs),
         };
         let (m, s) = (Memory::default(), replica().settings);
         grant.ask(o, &m, &s, caller, moment(at, at)).is_ok()

@@ -312,7 +312,7 @@ fn own_part(page: &mut Page, published: &Published, now: MonoTime) {
     page.flag(
         "garden_agent_held_back",
         "1 while health checks for the primary answer 503 although this member is the leader.",
-        published.hold_back.is_some(),
+        published.unready.is_some(),
     );
     page.flag(
         "garden_agent_job_running",

@@ -74,7 +74,8 @@ pub struct Published {
     pub writable: bool,
     /// Why checks for the primary return 503 although this member holds the lock: WAL recovered after a crash has not
     /// reached a quorum yet (S9), or the leader can neither renew its lease nor commit.
-    pub hold_back: Option<String>,
+    #[serde(rename = "hold_back")]
+    pub unready: Option<String>,
     /// Maintenance mode.
     pub paused: bool,
     /// Failsafe mode keeps the primary running without etcd. This member is that primary, or has
@@ -85,13 +86,14 @@ pub struct Published {
     /// The guardian's self-test forbids this member to take the lock.
     #[serde(default)]
     pub guardian_unfit: bool,
-    /// The highest epoch (leadership number) that this member knows.
+    /// The highest epoch that this member knows.
     pub epoch: Epoch,
     /// This member remembers a later state of the cluster than etcd shows.
     #[serde(default)]
     pub etcd_outdated: bool,
     /// The pending requests of operators.
-    pub wishes: OperatorRequests,
+    #[serde(rename = "wishes")]
+    pub requests: OperatorRequests,
     /// The name of the running operation on PostgreSQL, as the REST API shows it.
     pub job: Option<String>,
     /// The last switchover or failover request that this member has refused, with the reason.
@@ -155,14 +157,14 @@ impl Published {
             leader_until: None,
             lease_until: None,
             writable: false,
-            hold_back: None,
+            unready: None,
             paused: false,
             failsafe_active: false,
             watchdog_failed: false,
             guardian_unfit: false,
             epoch: Epoch::default(),
             etcd_outdated: false,
-            wishes: OperatorRequests::default(),
+            requests: OperatorRequests::default(),
             job: None,
             refused: None,
             system_id: None,

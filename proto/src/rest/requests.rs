@@ -163,7 +163,7 @@ impl RestartBody {
     /// Why this restart is impossible at the moment.
     pub fn obstacle(&self, published: &Published) -> Option<Reply> {
         if self.schedule.is_some() {
-            let taken = published.wishes.scheduled_restart.is_some();
+            let taken = published.requests.scheduled_restart.is_some();
             return taken.then(|| Reply::new(409, "Another restart is already scheduled"));
         }
         // A standby that hangs during startup may be restarted although its start is still in
@@ -268,7 +268,7 @@ pub fn failsafe_caller(body: &Map<String, Value>, now: MonoTime) -> Option<Fails
             .into_iter()
             .filter_map(|(name, lsn)| Some((name, lsn.as_u64()?)))
             .collect(),
-        hold: body
+        grant_length: body
             .get("hold_ms")
             .and_then(Value::as_u64)
             .map(Duration::from_millis),

@@ -175,7 +175,7 @@ fn put_member(doc: &mut Map<String, Value>, published: &Published) {
         "patroni".into(),
         json!({"version": settings.version, "scope": settings.scope, "name": settings.me}),
     );
-    if let Some(scheduled) = &published.wishes.scheduled_restart {
+    if let Some(scheduled) = &published.requests.scheduled_restart {
         doc.insert(
             "scheduled_restart".into(),
             Value::Object(scheduled_restart(scheduled)),
@@ -309,7 +309,7 @@ mod tests {
         let raw = super::super::fixture::object(
             json!({"role": "replica", "postmaster_start_time": "x", "schedule": "y"}),
         );
-        published.wishes.scheduled_restart = Some(ScheduledRestart {
+        published.requests.scheduled_restart = Some(ScheduledRestart {
             schedule: "2030-01-01T00:00:00+00:00".into(),
             at: WallTime(0),
             postmaster_start_time: None,

@@ -57,7 +57,7 @@ fn reinitializing_calls_on_stop_once() {
                 source: follows("node1"),
                 follow: follows("node1"),
                 basebackup_only: false,
-                wish: Some(1),
+                request: Some(1),
             },
             phase: "basebackup".into(),
             started: NOW,

@@ -20,7 +20,7 @@ fn a_clone_prefers_a_source_in_the_same_site() {
             scene.s.site = site.map(str::to_owned);
         });
         let asked = copied.clone().with(|scene| {
-            scene.o.wishes.reinitialize = Some(RequestedReinit {
+            scene.o.requests.reinitialize = Some(RequestedReinit {
                 id: 9,
                 from_leader: false,
             });
@@ -70,14 +70,20 @@ fn a_requested_reinit_skips_the_retry_delay() {
         assert_eq!(fails(dir.clone()).job().1, None);
         let (_, job) = fails(dir)
             .with(|scene| {
-                scene.o.wishes.reinitialize = Some(RequestedReinit {
+                scene.o.requests.reinitialize = Some(RequestedReinit {
                     id: 9,
                     from_leader: false,
                 });
             })
             .job();
         assert!(
-            matches!(job, Some(Job::Reinitialize { wish: Some(9), .. })),
+            matches!(
+                job,
+                Some(Job::Reinitialize {
+                    request: Some(9),
+                    ..
+                })
+            ),
             "{job:?}"
         );
     }
@@ -93,7 +99,7 @@ fn a_member_whose_data_are_being_copied_is_uninitialized() {
                 source: follows("node1"),
                 follow: follows("node1"),
                 basebackup_only: false,
-                wish: Some(9),
+                request: Some(9),
             };
             scene.o.job = phase.map(|phase| RunningJob {
                 id: JobId(5),

@@ -22,7 +22,7 @@ fn a_released_record_ends_a_failsafe_grant() {
                     conn_url: conn_url("node1"),
                     api_url: "http://node1:8008/patroni".into(),
                     slots: Default::default(),
-                    hold: None,
+                    grant_length: None,
                 });
             })
             .job()
@@ -52,7 +52,7 @@ fn in_failsafe_mode_idle_slots_advance_and_none_is_created_or_dropped() {
                 conn_url: conn_url("node1"),
                 api_url: "http://node1:8008/patroni".into(),
                 slots: [("node3".to_owned(), 80), ("node1".to_owned(), 90)].into(),
-                hold: None,
+                grant_length: None,
             });
         });
         let (decision, _) = standby.decide();
@@ -155,7 +155,7 @@ fn alone(mode: Value, challenge: Option<u64>, silent: u64) -> Fixture {
 fn asks(scene: &Fixture) -> Option<Option<Duration>> {
     let (decision, _) = scene.decide();
     decision.actions.iter().find_map(|action| match action {
-        Action::AskFailsafe { hold, .. } => Some(*hold),
+        Action::AskFailsafe { grant_length, .. } => Some(*grant_length),
         _ => None,
     })
 }
@@ -201,7 +201,7 @@ fn a_failsafe_grant_extends_the_deadline_by_the_lease_length() {
 
 #[test]
 fn a_granting_member_waits_as_long_as_the_primary_has_requested() {
-    let rule = |hold: Option<u64>, asked: u64| {
+    let rule = |grant_length: Option<u64>, asked: u64| {
         let scene = scene("node2", json!({}), json!({})).key("leader", None);
         let scene = scene.with(|scene| {
             scene.o.failsafe_caller = Some(FailsafeCaller {
@@ -210,7 +210,7 @@ fn a_granting_member_waits_as_long_as_the_primary_has_requested() {
                 conn_url: conn_url("node1"),
                 api_url: "http://node1:8008/patroni".into(),
                 slots: Default::default(),
-                hold: hold.map(Duration::from_secs),
+                grant_length: grant_length.map(Duration::from_secs),
             });
         });
         scene.job().0

@@ -306,8 +306,8 @@ pub fn paused() -> Value {
     json!({"pause": true})
 }
 
-pub fn restart_wish(scene: &mut Fixture) {
-    scene.o.wishes.restart = Some(RequestedRestart {
+pub fn requested_restart(scene: &mut Fixture) {
+    scene.o.requests.restart = Some(RequestedRestart {
         id: 9,
         timeout: None,
         now: false,

@@ -47,7 +47,7 @@ fn a_restart_of_a_hanging_primary_gives_way_to_a_failover() {
                 id: JobId(5),
                 job: Job::Restart {
                     timeout: Duration::from_secs(300),
-                    wish: Some(9),
+                    request: Some(9),
                     follow: Upstream::None,
                 },
                 phase: "checkpoint".into(),
@@ -146,7 +146,7 @@ fn a_failover_from_a_stalled_primary_is_not_called_manual() {
 fn a_stopped_standby_no_longer_publishes_the_temporary_nosync_tag() {
     let publishes_nosync = |standby: Fixture| {
         let standby = standby.with(|scene| {
-            scene.o.wishes.shutdown = true;
+            scene.o.requests.shutdown = true;
             scene.m.leaving_sync = Some(NOW);
         });
         format!("{:?}", standby.decide().0.actions).contains("nosync")

@@ -84,7 +84,7 @@ fn an_agent_that_stops_in_a_paused_cluster_resumes_its_poolers_first() {
     let exit = |action: &Action| matches!(action, Action::Exit { .. });
     let mut dynamic = poolers();
     dynamic["pause"] = json!(true);
-    let stops = asked(SWITCHOVER, dynamic).with(|scene| scene.o.wishes.shutdown = true);
+    let stops = asked(SWITCHOVER, dynamic).with(|scene| scene.o.requests.shutdown = true);
     assert!(orders(&stops, exit));
     let holds = stops.key("hold", Some(OPEN)).with(|scene| {
         let record = serde_json::from_str(OPEN).expect("a record");
@@ -147,7 +147,7 @@ fn a_slow_monitoring_query_does_not_end_the_hold() {
 #[test]
 fn a_failover_request_ends_the_wait_of_an_agent_that_stops() {
     let leader = asked(SWITCHOVER, poolers()).key("failover", None);
-    let waits = in_checkpoint(leader.with(|scene| scene.o.wishes.shutdown = true));
+    let waits = in_checkpoint(leader.with(|scene| scene.o.requests.shutdown = true));
     assert_eq!(waits.job().1, None);
     let (_, job) = waits.key("failover", Some(FAILOVER)).job();
     assert!(matches!(job, Some(Job::Stop { .. })), "{job:?}");
@@ -158,7 +158,10 @@ fn a_failover_request_ends_the_wait_of_an_agent_that_stops() {
 fn a_crash_during_the_preparation_ends_a_switchover_and_a_restart() {
     let switches = asked(SWITCHOVER, json!({}));
     for scene in [
-        switches.clone().key("failover", None).with(restart_wish),
+        switches
+            .clone()
+            .key("failover", None)
+            .with(requested_restart),
         switches,
     ] {
         let crashed = in_checkpoint(scene).with(|scene| scene.o.postgres.sql = Sql::Rejecting);
@@ -174,9 +177,9 @@ fn a_crash_during_the_preparation_ends_a_switchover_and_a_restart() {
 #[test]
 fn asynchronous_commits_end_before_a_stopping_agent_may_be_killed() {
     let leader = asked(SWITCHOVER, json!({})).key("failover", None);
-    let waits = in_checkpoint(leader.with(|scene| scene.o.wishes.shutdown = true));
+    let waits = in_checkpoint(leader.with(|scene| scene.o.requests.shutdown = true));
     let late = waits.after_tasks().after_tasks();
     assert_eq!(late.job().0, "shutdown-stop");
-    let awaited = late.with(|scene| scene.o.wishes.urgency = Urgency::Awaited);
+    let awaited = late.with(|scene| scene.o.requests.urgency = Urgency::Awaited);
     assert_eq!(awaited.job().0, "shutdown-prepare");
 }

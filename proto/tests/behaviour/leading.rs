@@ -1,7 +1,7 @@
 //! Which member may take over, after the lease has expired or in a quorum failover, and what disqualifies a member.
 
 use crate::fixture::*;
-use proto::dcs::{FencePromise, RECORD_VERSION};
+use proto::dcs::{CutOffRecord, RECORD_VERSION};
 
 const EPOCH: Epoch = Epoch(3);
 
@@ -35,12 +35,12 @@ fn cut_off(me: &str, more: Value, ends: [u64; 2], tags: [Value; 2]) -> Fixture {
         .key("record", Some(&record.to_string()))
         .key("sync", Some(&sync.to_string()))
         .with(|scene| {
-            scene.o.postgres.promised = Some(EPOCH);
+            scene.o.postgres.cut_off_epoch = Some(EPOCH);
             scene.o.postgres.wal_epoch = EPOCH;
             scene.o.postgres.conf.get_or_insert_default().upstream = Upstream::None;
         });
     for ((name, end), tags) in ["node2", "node3"].into_iter().zip(ends).zip(&tags) {
-        let promise = FencePromise {
+        let cut_off = CutOffRecord {
             v: RECORD_VERSION,
             epoch: EPOCH,
             wal_epoch: EPOCH,
@@ -51,7 +51,7 @@ fn cut_off(me: &str, more: Value, ends: [u64; 2], tags: [Value; 2]) -> Fixture {
         let (key, member) = ours(name, tags);
         scene = scene
             .key(&key, Some(&member))
-            .key(&format!("fence/{name}"), Some(&promise.to_value()));
+            .key(&format!("fence/{name}"), Some(&cut_off.to_value()));
     }
     scene
 }
@@ -121,7 +121,7 @@ fn a_quorum_waits_for_a_member_that_cannot_lead_now() {
     let held_back = |change: fn(&mut Fixture)| {
         let tags = [json!({}), json!({})];
         cut_off("node2", json!({"failsafe_mode": true}), [100, 100], tags)
-            .with(|scene| scene.o.postgres.time_promised = TimePromised::Nothing)
+            .with(|scene| scene.o.postgres.stored_grant = StoredGrant::Nothing)
             .with(change)
             .job()
             .0
@@ -137,8 +137,8 @@ fn a_quorum_waits_for_a_member_that_cannot_lead_now() {
     );
     let lately = |scene: &mut Fixture| scene.m.candidacy.abstain(NOW + Duration::from_secs(9));
     assert_eq!(held_back(lately), "race-not-allowed");
-    let promised = |scene: &mut Fixture| scene.o.postgres.time_promised = TimePromised::At(NOW);
-    assert_eq!(held_back(promised), "race-not-allowed");
+    let granted = |scene: &mut Fixture| scene.o.postgres.stored_grant = StoredGrant::At(NOW);
+    assert_eq!(held_back(granted), "race-not-allowed");
 }
 
 /// Only node2 has disconnected from the leader and recorded that, five seconds ago.
@@ -440,7 +440,7 @@ fn a_refused_restart_that_no_operator_requested_is_retried_after_a_delay() {
         id: JobId(1),
         job: Job::Restart {
             timeout: Duration::ZERO,
-            wish: None,
+            request: None,
             follow: Upstream::None,
         },
         at: NOW,

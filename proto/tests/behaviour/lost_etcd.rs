@@ -31,7 +31,7 @@ fn quorum() -> Value {
     json!({"synchronous_mode": "quorum"})
 }
 
-/// Sets each member's response: the highest epoch (leadership number) that it knows, or `None` for no response.
+/// Sets each member's response: the highest epoch that it knows, or `None` for no response.
 fn told(answers: &[(&str, Option<u64>)]) -> impl Fn(&mut Fixture) + use<> {
     let answer = |epoch: Option<u64>| PeerAnswer {
         asked_at: NOW,
@@ -335,7 +335,7 @@ fn a_standby_that_was_promoted_by_hand_takes_no_free_lock() {
     assert!(matches!(running(None).job().1, Some(Job::Stop { .. })));
 }
 
-/// There are no epochs (leadership numbers) while `/leader` is the lock. If the leader forgot its last epoch and etcd
+/// There are no epochs while `/leader` is the lock. If the leader forgot its last epoch and etcd
 /// were emptied again, it would mistake itself for manually promoted and stop.
 #[test]
 fn a_leader_in_compatible_mode_remembers_its_last_epoch() {

@@ -48,7 +48,7 @@ fn abandoned(dynamic: Value, listed: &[&str]) -> Fixture {
                 modified: Revision(5),
                 since: NOW - Duration::from_secs(60),
             });
-            scene.o.postgres.time_promised = TimePromised::Nothing;
+            scene.o.postgres.stored_grant = StoredGrant::Nothing;
             sample(scene).receiver = None;
             for peer in ["node1", "node3"] {
                 let (asked_at, status) = (NOW, None);
@@ -84,7 +84,7 @@ fn granted(scene: &mut Fixture) {
         conn_url: conn_url("node1"),
         api_url: url("node1"),
         slots: Default::default(),
-        hold: Some(Duration::from_millis(5_600)),
+        grant_length: Some(Duration::from_millis(5_600)),
     });
 }
 
@@ -271,15 +271,15 @@ fn a_cut_off_is_withdrawn_when_quorum_failover_is_disabled() {
         (json!({"synchronous_mode": false}), "withdraw"),
     ] {
         let scene = abandoned(dynamic, &["node1", "node2"]).key("sync", Some(sync));
-        let promised = scene.with(|scene| {
+        let disconnected = scene.with(|scene| {
             scene.o.dcs.record_seen = None;
-            scene.o.postgres.promised = Some(Epoch(4));
+            scene.o.postgres.cut_off_epoch = Some(Epoch(4));
         });
-        assert_eq!(rule(&promised), expected);
+        assert_eq!(rule(&disconnected), expected);
     }
 }
 
-/// `/record` has epoch (leadership number) 4, and etcd shows no promotion.
+/// `/record` has epoch 4, and etcd shows no promotion.
 #[test]
 fn after_a_restore_of_etcd_only_the_last_leader_leads_by_itself() {
     let after = |epoch: u64, timeline: u32, led: bool| {

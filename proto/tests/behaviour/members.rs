@@ -64,7 +64,7 @@ fn a_scheduled_restart_keeps_its_conditions() {
     let outcome =
         |role: Option<&str>, below: Option<u32>, pending: bool, late_ms: i64, start: &str| {
             let due = scene("node2", json!({}), json!({})).with(|scene| {
-                scene.o.wishes.scheduled_restart = Some(ScheduledRestart {
+                scene.o.requests.scheduled_restart = Some(ScheduledRestart {
                     schedule: "then".into(),
                     at: WallTime(scene.o.wall.0 - late_ms),
                     postmaster_start_time: Some(start.into()),

@@ -10,7 +10,7 @@ fn found(what: &str) -> Fixture {
 }
 
 fn asked(scene: &mut Fixture) {
-    scene.o.wishes.reinitialize = Some(RequestedReinit {
+    scene.o.requests.reinitialize = Some(RequestedReinit {
         id: 3,
         from_leader: false,
     });
@@ -31,7 +31,7 @@ fn a_half_rewound_directory_is_reinitialized_only_if_the_settings_allow_it() {
         let allowed = half.clone().with(allow);
         let (rule, job) = allowed.job();
         assert_eq!(rule, "recopy");
-        assert!(matches!(job, Some(Job::Reinitialize { wish: None, .. })));
+        assert!(matches!(job, Some(Job::Reinitialize { request: None, .. })));
         let paused = allowed.with(|scene| scene.s.cluster.pause = true);
         assert_eq!(paused.job().1, None, "nothing is thrown away in pause");
     }
@@ -42,7 +42,13 @@ fn a_half_rewound_directory_is_reinitialized_only_if_the_settings_allow_it() {
             .with(asked)
             .job();
         assert_eq!(rule, "reinitialize");
-        assert!(matches!(job, Some(Job::Reinitialize { wish: Some(3), .. })));
+        assert!(matches!(
+            job,
+            Some(Job::Reinitialize {
+                request: Some(3),
+                ..
+            })
+        ));
     }
 }
 
@@ -51,7 +57,7 @@ fn a_half_rewound_directory_is_reinitialized_only_if_the_settings_allow_it() {
 fn an_interrupted_clone_is_repeated() {
     let (rule, job) = found("clone by pg_basebackup").job();
     assert_eq!(rule, "recopy");
-    assert!(matches!(job, Some(Job::Reinitialize { wish: None, .. })));
+    assert!(matches!(job, Some(Job::Reinitialize { request: None, .. })));
 }
 
 /// The restore may have failed before it changed anything, so the directory may be the last copy.
@@ -114,7 +120,7 @@ fn a_leader_whose_data_directory_cannot_be_read_gives_up_when_another_can_lead()
     let first = unreadable(0);
     let (decision, memory) = first.decide();
     assert_eq!(decision.reason.rule(), "data-unreadable");
-    assert!(decision.standing.hold_back.is_some(), "no 200 on /primary");
+    assert!(decision.standing.unready.is_some(), "no 200 on /primary");
     let lasts = |seconds| unreadable(seconds).with(|scene| scene.m = memory.clone());
     let (rule, job) = lasts(4).job();
     assert_eq!(rule, "release-no-data");

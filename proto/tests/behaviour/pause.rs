@@ -6,15 +6,15 @@ use crate::fixture::*;
 fn a_standby_that_is_down_in_pause_is_started_only_when_asked() {
     let down = scene("node2", paused(), json!({})).down();
     assert_eq!(down.job(), ("paused-down".into(), None));
-    let (rule, job) = down.clone().with(restart_wish).job();
+    let (rule, job) = down.clone().with(requested_restart).job();
     assert_eq!(rule, "restart");
     assert!(
-        matches!(&job, Some(Job::Restart { wish: Some(9), follow, .. }) if *follow == follows("node1")),
+        matches!(&job, Some(Job::Restart { request: Some(9), follow, .. }) if *follow == follows("node1")),
         "{job:?}"
     );
     let (rule, job) = down
         .with(|scene| {
-            scene.o.wishes.reinitialize = Some(RequestedReinit {
+            scene.o.requests.reinitialize = Some(RequestedReinit {
                 id: 3,
                 from_leader: true,
             });
@@ -69,13 +69,13 @@ fn a_former_primary_is_not_started_as_a_second_one_in_pause() {
     let former = scene("node2", paused(), json!({}))
         .down()
         .with(|scene| scene.o.postgres.signal_file = false)
-        .with(restart_wish);
+        .with(requested_restart);
     let (decision, memory) = former.decide();
     let refused = |action: &Action| {
         matches!(
             action,
             Action::Answer {
-                wish: OperatorRequest::Restart(9),
+                request: OperatorRequest::Restart(9),
                 outcome: RequestOutcome::Refused(_)
             }
         )
@@ -440,7 +440,7 @@ fn the_candidate_of_a_switchover_in_pause_is_compared_too() {
 fn a_pause_does_not_interrupt_a_running_stop() {
     let told = |stopping: bool| {
         let told = scene("node1", paused(), json!({})).with(|scene| {
-            scene.o.wishes.shutdown = true;
+            scene.o.requests.shutdown = true;
             scene.o.job = stopping.then(|| RunningJob {
                 id: JobId(1),
                 job: Job::Stop {

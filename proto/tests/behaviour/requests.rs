@@ -11,8 +11,8 @@ fn hanging(me: &str) -> Fixture {
     })
 }
 
-fn copy_wish(scene: &mut Fixture) {
-    scene.o.wishes.reinitialize = Some(RequestedReinit {
+fn copy_request(scene: &mut Fixture) {
+    scene.o.requests.reinitialize = Some(RequestedReinit {
         id: 9,
         from_leader: false,
     });
@@ -22,14 +22,26 @@ fn copy_wish(scene: &mut Fixture) {
 #[test]
 fn a_standby_that_hangs_while_it_starts_is_restarted_or_copied_at_once() {
     assert_eq!(hanging("node2").job(), ("starting".into(), None));
-    let (_, job) = hanging("node2").with(copy_wish).job();
+    let (_, job) = hanging("node2").with(copy_request).job();
     assert!(
-        matches!(job, Some(Job::Reinitialize { wish: Some(9), .. })),
+        matches!(
+            job,
+            Some(Job::Reinitialize {
+                request: Some(9),
+                ..
+            })
+        ),
         "{job:?}"
     );
-    let (_, job) = hanging("node2").with(restart_wish).job();
+    let (_, job) = hanging("node2").with(requested_restart).job();
     assert!(
-        matches!(job, Some(Job::Restart { wish: Some(9), .. })),
+        matches!(
+            job,
+            Some(Job::Restart {
+                request: Some(9),
+                ..
+            })
+        ),
         "{job:?}"
     );
 }
@@ -45,7 +57,7 @@ fn a_standby_is_restarted_while_etcd_is_away() {
                     scene.o.postgres.sql = Sql::Rejecting;
                 }
             })
-            .with(restart_wish)
+            .with(requested_restart)
             .job();
         assert!(matches!(job, Some(Job::Restart { .. })), "{job:?}");
     }
@@ -69,7 +81,7 @@ fn a_start_that_hangs_gives_way_to_a_restart() {
         decision.actions.iter().any(cancels)
     };
     assert!(!cancels(&waits));
-    assert!(cancels(&waits.with(restart_wish)));
+    assert!(cancels(&waits.with(requested_restart)));
 }
 
 fn answers(decision: &Decision) -> Vec<RequestOutcome> {
@@ -84,13 +96,13 @@ fn answers(decision: &Decision) -> Vec<RequestOutcome> {
 #[test]
 fn a_restart_is_refused_if_postgres_would_not_start_again() {
     let refused = scene("node2", json!({}), json!({}))
-        .with(restart_wish)
+        .with(requested_restart)
         .with(|scene| {
             scene.o.finished = Some(Finished {
                 id: JobId(5),
                 job: Job::Restart {
                     timeout: Duration::from_secs(300),
-                    wish: Some(9),
+                    request: Some(9),
                     follow: follows("node1"),
                 },
                 at: NOW,
@@ -110,7 +122,7 @@ fn a_restart_is_refused_if_postgres_would_not_start_again() {
 fn a_reinit_that_cannot_start_now_is_not_run_later() {
     let waits = scene("node2", json!({}), json!({}))
         .key("leader", None)
-        .with(copy_wish);
+        .with(copy_request);
     let (decision, memory) = waits.decide();
     assert_eq!(answers(&decision), []);
     let waits_since_now = memory.clone();
@@ -124,7 +136,7 @@ fn a_reinit_that_cannot_start_now_is_not_run_later() {
         matches!(&answers(&decision)[..], [RequestOutcome::Refused(_)]),
         "{decision:?}"
     );
-    let led = scene("node2", json!({}), json!({})).with(copy_wish);
+    let led = scene("node2", json!({}), json!({})).with(copy_request);
     let refused = led.clone().with(|scene| scene.m = memory);
     assert_eq!(refused.job(), ("following".into(), None));
     // An agent that has stalled meanwhile does not run the request late either.
@@ -312,7 +324,7 @@ fn the_lock_is_released_without_waiting_for_the_archiver() {
         assert_eq!(lets_go(&decision), gone, "{decision:?}");
         let told = archiving(StopReason::Shutdown, position).with(|scene| {
             scene.m.handover = None;
-            scene.o.wishes.shutdown = true;
+            scene.o.requests.shutdown = true;
         });
         let (decision, _) = told.decide();
         assert_eq!(lets_go(&decision), gone, "{decision:?}");
@@ -390,8 +402,10 @@ fn without_a_successor_the_leader_terminates_its_archiver_and_restarts() {
 #[test]
 fn primary_stop_timeout_bounds_the_stop_of_an_agent() {
     for (seconds, limit) in [(0, None), (20, Some(Duration::from_secs(20)))] {
-        let told = scene("node1", json!({"primary_stop_timeout": seconds}), json!({}))
-            .with(|scene| (scene.o.wishes.shutdown, scene.o.wishes.urgency) = (true, Urgency::Now));
+        let told =
+            scene("node1", json!({"primary_stop_timeout": seconds}), json!({})).with(|scene| {
+                (scene.o.requests.shutdown, scene.o.requests.urgency) = (true, Urgency::Now)
+            });
         let Some(Job::Stop { timeout, .. }) = told.job().1 else {
             panic!("no stop");
         };
@@ -407,7 +421,7 @@ fn a_switchover_that_cannot_be_begun_is_refused_with_the_reason() {
     let restarts = asked(SWITCHOVER, json!({})).with(|scene| {
         let job = Job::Restart {
             timeout: Duration::from_secs(300),
-            wish: None,
+            request: None,
             follow: Upstream::None,
         };
         scene.o.job = Some(running(job, NOW));

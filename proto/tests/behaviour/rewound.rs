@@ -84,7 +84,7 @@ fn a_diverged_standby_is_compared_again_with_the_next_leader() {
 fn a_cut_off_that_blocks_a_start_is_withdrawn_first() {
     let starting = rewound(true).with(|scene| {
         scene.o.postgres.sql = Sql::Rejecting;
-        scene.o.postgres.promised = Some(Epoch(3));
+        scene.o.postgres.cut_off_epoch = Some(Epoch(3));
         scene.remember("starting_since", Some(NOW - Duration::from_secs(60)));
     });
     let record = json!({"v": 1, "owner": "node1", "epoch": 3, "state": "held", "seq": 3, "session": "other",

@@ -24,7 +24,7 @@ fn a_standby_that_was_started_for_a_timeline_is_restarted_when_the_leader_has_a_
     let (rule, job) = bound(json!({}), 3).job();
     assert_eq!(rule, "restart-timeline");
     assert!(
-        matches!(&job, Some(Job::Restart { follow, wish: None, .. }) if follow.streams()),
+        matches!(&job, Some(Job::Restart { follow, request: None, .. }) if follow.streams()),
         "{job:?}"
     );
     let (_, job) = bound(paused(), 3).job();

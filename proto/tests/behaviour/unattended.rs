@@ -151,7 +151,7 @@ fn a_primary_gets_a_deadline_after_the_pause_during_a_restart_or_with_a_silent_d
     let restarts = |scene: &mut Fixture| {
         let job = Job::Restart {
             timeout: Duration::from_secs(300),
-            wish: Some(9),
+            request: Some(9),
             follow: Upstream::None,
         };
         scene.o.job = Some(super::requests::running(job, NOW));

@@ -7,7 +7,7 @@ fn standby(epoch: Epoch) -> Fixture {
     let record = json!({"v": 1, "owner": "node1", "epoch": epoch, "state": "held", "seq": 3, "session": "other",
         "members": ["node1", "node2", "node3"], "l_ms": 5000, "w_ms": 5600});
     let standby = scene("node2", json!({}), json!({})).key("record", Some(&record.to_string()));
-    standby.with(|scene| scene.o.postgres.promised = Some(Epoch::UNKNOWN))
+    standby.with(|scene| scene.o.postgres.cut_off_epoch = Some(Epoch::UNKNOWN))
 }
 
 /// Guarantee S4: the next leader takes an epoch above those that the members report.
@@ -33,7 +33,7 @@ fn a_standby_with_an_unreadable_state_file_reconnects_only_through_etcd() {
 fn a_leader_and_a_member_without_a_lease_record_also_repair_the_file() {
     for (me, dynamic) in [("node1", json!({})), ("node1", far()), ("node2", json!({}))] {
         let mut member = scene(me, dynamic, json!({}));
-        member.o.postgres.promised = Some(Epoch::UNKNOWN);
+        member.o.postgres.cut_off_epoch = Some(Epoch::UNKNOWN);
         let actions = member.decide().0.actions;
         assert!(
             actions.contains(&Action::Withdraw(Epoch::UNKNOWN)),

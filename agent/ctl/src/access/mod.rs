@@ -3,6 +3,7 @@
 pub mod cluster;
 pub mod contacts;
 pub mod expired_keys;
+pub mod held;
 pub mod order;
 pub mod patience;
 pub mod poolers;

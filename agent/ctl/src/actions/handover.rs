@@ -84,7 +84,7 @@ pub async fn switchover(session: &Session, args: Switchover) -> CtlResult<()> {
             "leave out --scheduled, or use `gardenctl resume` first",
         );
     }
-    let wish = OperatorRequest {
+    let request = OperatorRequest {
         kind: Kind::Switchover,
         leader: Some(leader),
         candidate,
@@ -92,7 +92,7 @@ pub async fn switchover(session: &Session, args: Switchover) -> CtlResult<()> {
         old_primary_is_down: false,
         now: args.now,
     };
-    go(session, &cluster, wish, force).await
+    go(session, &cluster, request, force).await
 }
 
 fn print_differences(cluster: &Cluster, candidate: Option<&str>) {
@@ -129,7 +129,7 @@ pub async fn failover(session: &Session, args: Failover) -> CtlResult<()> {
              failover would lose no commits"
         );
     }
-    let wish = OperatorRequest {
+    let request = OperatorRequest {
         kind: Kind::Failover,
         leader: None,
         candidate,
@@ -138,16 +138,16 @@ pub async fn failover(session: &Session, args: Failover) -> CtlResult<()> {
         now: false,
     };
     if cluster.leader().is_none() {
-        refuse_second_primary(&cluster, &wish)?;
+        refuse_second_primary(&cluster, &request)?;
     }
-    go(session, &cluster, wish, force).await
+    go(session, &cluster, request, force).await
 }
 
 /// Refuses a failover without the leader's cooperation if it could leave two primaries. The
 /// candidate's agent makes the same check, unless the candidate runs Patroni or an older agent.
-fn refuse_second_primary(cluster: &Cluster, wish: &OperatorRequest) -> CtlResult<()> {
-    let checked = wish.kind == Kind::Failover && !wish.old_primary_is_down;
-    let candidate = wish.candidate.as_deref().filter(|_| checked);
+fn refuse_second_primary(cluster: &Cluster, request: &OperatorRequest) -> CtlResult<()> {
+    let checked = request.kind == Kind::Failover && !request.old_primary_is_down;
+    let candidate = request.candidate.as_deref().filter(|_| checked);
     let risk = |name: &str| failsafe::second_primary(&cluster.view, &cluster.config, &name.into());
     match candidate.and_then(risk) {
         Some(why) => says(why, "nothing was changed"),
@@ -271,31 +271,31 @@ fn candidate(
 async fn go(
     session: &Session,
     cluster: &Cluster,
-    wish: OperatorRequest,
+    request: OperatorRequest,
     force: bool,
 ) -> CtlResult<()> {
     if !force {
-        confirm_wish(cluster, &wish)?;
+        confirm_request(cluster, &request)?;
     }
-    let progress = Progress::start(format!("{} of {}", wish.kind.name(), cluster.scope));
+    let progress = Progress::start(format!("{} of {}", request.kind.name(), cluster.scope));
     let both: Vec<_> = [
         cluster.leader().map(MemberName::as_str),
-        wish.candidate.as_deref(),
+        request.candidate.as_deref(),
     ]
     .into_iter()
     .flatten()
     .filter_map(|name| cluster.member(name))
     .collect();
-    let asked = ask(session, cluster, &wish);
+    let asked = ask(session, cluster, &request);
     let answer = progress.during(session, &both, asked).await;
-    let (title, name) = (wish.kind.title(), wish.kind.name());
+    let (title, name) = (request.kind.title(), request.kind.name());
     let answer = match answer {
         Ok(answer) => answer,
         Err(err) => {
             tracing::error!("{}", chain(&err));
-            refuse_second_primary(cluster, &wish)?;
+            refuse_second_primary(cluster, &request)?;
             tracing::warn!("Failing over to DCS");
-            write_key(cluster, &wish).await?;
+            write_key(cluster, &request).await?;
             say!(
                 "{} Could not {name} using Patroni api, falling back to DCS",
                 console::timestamp()
@@ -315,7 +315,7 @@ async fn go(
     match code {
         200 | 202 => {
             say!("{} {body}", console::timestamp());
-            crate::actions::held::print(cluster).await;
+            crate::access::held::print(cluster).await;
             let mut now = cluster.read_again().await?;
             session.refresh(&mut now).await;
             sayn!("{}", members::table(&now));
@@ -332,7 +332,7 @@ async fn go(
                     "the request may still be executed: check the leader with `gardenctl list` before you repeat it",
                 );
             } else {
-                console::hint(&advice(cluster, &wish, &body));
+                console::hint(&advice(cluster, &request, &body));
             }
         }
     }
@@ -348,9 +348,9 @@ fn coming_back<'c>(before: &'c Cluster, now: &Cluster) -> Option<&'c MemberName>
 }
 
 /// Advice after a refusal. The text of the refusal is not changed, because scripts match it.
-fn advice(cluster: &Cluster, wish: &OperatorRequest, refusal: &str) -> String {
+fn advice(cluster: &Cluster, request: &OperatorRequest, refusal: &str) -> String {
     let scope = &cluster.scope;
-    let candidate = wish.candidate.as_deref().unwrap_or_default();
+    let candidate = request.candidate.as_deref().unwrap_or_default();
     if refusal.contains("does not match with sync_standby") {
         let able = cluster.view.sync.standbys.join(", ");
         return format!(
@@ -377,9 +377,9 @@ fn advice(cluster: &Cluster, wish: &OperatorRequest, refusal: &str) -> String {
     )
 }
 
-fn confirm_wish(cluster: &Cluster, wish: &OperatorRequest) -> CtlResult<()> {
-    let (name, scope) = (wish.kind.name(), &cluster.scope);
-    let what = match &wish.scheduled {
+fn confirm_request(cluster: &Cluster, request: &OperatorRequest) -> CtlResult<()> {
+    let (name, scope) = (request.kind.name(), &cluster.scope);
+    let what = match &request.scheduled {
         Some(at) => format!("schedule {name} of cluster {scope} at {}", at.render('T')),
         None => format!("{name} cluster {scope}"),
     };
@@ -389,7 +389,7 @@ fn confirm_wish(cluster: &Cluster, wish: &OperatorRequest) -> CtlResult<()> {
     if confirm(&format!("Are you sure you want to {what}{whom}?"))? {
         return Ok(());
     }
-    declined(match wish.scheduled {
+    declined(match request.scheduled {
         Some(_) => format!("Aborting scheduled {name}"),
         None => format!("Aborting {name}"),
     })
@@ -399,9 +399,9 @@ fn confirm_wish(cluster: &Cluster, wish: &OperatorRequest) -> CtlResult<()> {
 async fn ask(
     session: &Session,
     cluster: &Cluster,
-    wish: &OperatorRequest,
+    request: &OperatorRequest,
 ) -> Result<HttpResponse, HttpError> {
-    let candidate = wish
+    let candidate = request
         .candidate
         .as_deref()
         .and_then(|name| cluster.member(name));
@@ -409,50 +409,50 @@ async fn ask(
         return Err(HttpError::Url(String::new()));
     };
     let mut body = Map::new();
-    body.insert("candidate".into(), json!(wish.candidate));
-    if let Some(leader) = &wish.leader {
+    body.insert("candidate".into(), json!(request.candidate));
+    if let Some(leader) = &request.leader {
         body.insert("leader".into(), json!(leader));
     }
-    if let Some(at) = &wish.scheduled {
+    if let Some(at) = &request.scheduled {
         body.insert("scheduled_at".into(), Value::from(at.render('T')));
     }
-    if wish.old_primary_is_down {
+    if request.old_primary_is_down {
         body.insert("old_primary_is_down".into(), json!(true));
     }
-    if wish.now {
+    if request.now {
         body.insert("now".into(), json!(true));
     }
     if record.capabilities.is_some() {
         body.insert("wait".into(), json!(true));
     }
     let send = |endpoint| session.await_work(record, endpoint, Some(to_text(&body)), REQUEST_LIMIT);
-    let answer = send(wish.kind.name()).await?;
+    let answer = send(request.kind.name()).await?;
     // Very old versions of Patroni have only `/failover`.
     let unknown = answer.status.as_u16() == 501
         && answer
             .text()
             .contains("Server does not support this operation");
-    if unknown && wish.kind == Kind::Switchover {
+    if unknown && request.kind == Kind::Switchover {
         return send(Kind::Failover.name()).await;
     }
     Ok(answer)
 }
 
 /// Writes the request to etcd, as an agent would.
-async fn write_key(cluster: &Cluster, wish: &OperatorRequest) -> CtlResult<()> {
+async fn write_key(cluster: &Cluster, request: &OperatorRequest) -> CtlResult<()> {
     let name = |name: &Option<String>| {
         name.as_deref()
             .filter(|name| !name.is_empty())
             .map(MemberName::from)
     };
-    let at = wish.scheduled.as_ref().map(|at| at.render('T'));
-    let value = match name(&wish.candidate) {
-        Some(candidate) if wish.old_primary_is_down => FailoverRecord::overriding(&candidate),
+    let at = request.scheduled.as_ref().map(|at| at.render('T'));
+    let value = match name(&request.candidate) {
+        Some(candidate) if request.old_primary_is_down => FailoverRecord::overriding(&candidate),
         candidate => FailoverRecord::value_with(
-            name(&wish.leader).as_ref(),
+            name(&request.leader).as_ref(),
             candidate.as_ref(),
             at.as_deref(),
-            wish.now,
+            request.now,
         ),
     };
     let txn = Txn::always(vec![Op::put(Key::Failover, value)]);

@@ -107,7 +107,7 @@ async fn restart_each(
         }
         restarts::report(name, &answer);
         if cluster.leader() == Some(name) {
-            crate::actions::held::print(cluster).await;
+            crate::access::held::print(cluster).await;
         }
         if scheduled || chosen.len() == 1 || answer.text().contains(NOT_NOW) {
             continue;

@@ -1,7 +1,6 @@
 //! Commands that show the members, ask for a confirmation, and then act.
 
 pub mod handover;
-pub mod held;
 pub mod member_actions;
 pub mod pause;
 pub mod reinit_wait;

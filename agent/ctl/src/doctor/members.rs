@@ -118,7 +118,7 @@ pub fn lease(patient: &Patient<'_>, notes: &mut Notes) {
     // (epochs).
     let epoch = record.map_or(Epoch(0), |entry| entry.record.epoch);
     let fences = cluster.view.fences.iter();
-    for (name, _) in fences.filter(|(_, fence)| fence.promise.epoch >= epoch) {
+    for (name, _) in fences.filter(|(_, fence)| fence.cut_off.epoch >= epoch) {
         let text =
             format!("{name} has disconnected from the leader for a failover, and receives no WAL");
         notes.warn(CHECK, text);

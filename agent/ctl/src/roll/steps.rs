@@ -8,7 +8,7 @@ use crate::access::progress::Progress;
 use crate::access::session::{QUESTION_LIMIT, Session};
 use crate::args::Roll;
 use crate::error::{CtlResult, says};
-use crate::{access::order, actions::held, say};
+use crate::{access::held, access::order, say};
 use garden_client::http::HttpResponse;
 use hyper::Method;
 use proto::dcs::MemberRecord;

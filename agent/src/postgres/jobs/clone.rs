@@ -128,7 +128,7 @@ async fn fill(
     by: By,
 ) -> Result<JobEnd, JobError> {
     let config = job.ctx().config();
-    let promise = own_promise(&config.postgresql.data_dir);
+    let cut_off = own_cut_off(&config.postgresql.data_dir);
     let mut last = JobError::Failed(Failure::SourceUnavailable(
         "none of create_replica_methods can be used here".into(),
     ));
@@ -159,7 +159,7 @@ async fn fill(
         match counted(job, &config.postgresql.data_dir, copy).await {
             Ok(()) => {
                 job.ctx().clashes.forget();
-                settle(job, promise).await?;
+                settle(job, cut_off).await?;
                 job.ctx().progress.complete();
                 return start::standby(job, follow, config.postgresql.pg_ctl_timeout).await;
             }
@@ -200,9 +200,9 @@ async fn counted<T>(job: &JobCx, data_dir: &Path, copy: impl Future<Output = T>)
 
 /// Reads this member's cut-off (its recorded disconnection from an old leader), which must survive a reinitialization
 /// (S19). `None` if the state file is unreadable, or is in an incomplete clone and may be the source's.
-fn own_promise(dir: &Path) -> Option<proto::ids::Epoch> {
+fn own_cut_off(dir: &Path) -> Option<proto::ids::Epoch> {
     match (pgdata::look(dir), pgdata::read_state(dir)) {
-        (DataDir::Initialised, pgdata::FoundState::Known(state)) => state.promised,
+        (DataDir::Initialised, pgdata::FoundState::Known(state)) => state.cut_off_epoch,
         _ => None,
     }
 }
@@ -391,7 +391,7 @@ fn method_words(method: &CustomMethod, scope: &str, data_dir: &str, conninfo: &s
 
 /// Finishes a clone: replaces the cut-off (the recorded disconnection from an old leader) that was copied from the
 /// source with this member's own, restores missing configuration files, and removes the marker file.
-async fn settle(job: &JobCx, promise: Option<proto::ids::Epoch>) -> Result<(), JobError> {
+async fn settle(job: &JobCx, cut_off: Option<proto::ids::Epoch>) -> Result<(), JobError> {
     let config = job.ctx().config();
     let pg = &config.postgresql;
     let (dir, conf_dir, base) = (
@@ -401,7 +401,7 @@ async fn settle(job: &JobCx, promise: Option<proto::ids::Epoch>) -> Result<(), J
     );
     job.blocking(move || {
         target_dir::settle_mode(&dir)?;
-        own_state(&dir, promise)?;
+        own_state(&dir, cut_off)?;
         if let Err(err) = restore_config_copies(&dir, &conf_dir, &base) {
             tracing::warn!(
                 error = chain(&err),
@@ -420,14 +420,14 @@ async fn settle(job: &JobCx, promise: Option<proto::ids::Epoch>) -> Result<(), J
 
 /// Rewrites the state file, which is the source's after a clone or rewind. The WAL epoch is kept, because the WAL is
 /// the same. The source's own leadership and its cut-off from an old leader do not apply to this member.
-pub(crate) fn own_state(dir: &Path, promised: Option<proto::ids::Epoch>) -> io::Result<()> {
+pub(crate) fn own_state(dir: &Path, cut_off_epoch: Option<proto::ids::Epoch>) -> io::Result<()> {
     let wal_epoch = pgdata::read_state(dir).or_strictest().wal_epoch;
     // A backup from before the cluster's epoch was reset must not raise it again.
     let wal_epoch = wal_epoch.known().unwrap_or_default();
     pgdata::save_state(
         dir,
         &DurableState {
-            promised,
+            cut_off_epoch,
             wal_epoch,
             ..DurableState::default()
         },
@@ -447,19 +447,19 @@ mod tests {
         let dir = temp.path().to_path_buf();
         std::fs::create_dir_all(dir.join("global")).expect("create");
         std::fs::write(dir.join("global/pg_control"), "").expect("write");
-        assert_eq!(own_promise(&dir), None);
+        assert_eq!(own_cut_off(&dir), None);
         let state = pgdata::DurableState {
-            promised: Some(Epoch(7)),
+            cut_off_epoch: Some(Epoch(7)),
             wal_epoch: Epoch(7),
             ..pgdata::DurableState::default()
         };
         pgdata::save_state(&dir, &state).expect("save");
-        assert_eq!(own_promise(&dir), Some(Epoch(7)));
+        assert_eq!(own_cut_off(&dir), Some(Epoch(7)));
         pgdata::mark_unfinished(&dir, "basebackup").expect("mark");
-        assert_eq!(own_promise(&dir), None);
+        assert_eq!(own_cut_off(&dir), None);
         pgdata::clear_unfinished(&dir).expect("clear");
         std::fs::write(dir.join(pgdata::STATE_FILE), "{").expect("tear");
-        assert_eq!(own_promise(&dir), None);
+        assert_eq!(own_cut_off(&dir), None);
     }
 
     #[test]

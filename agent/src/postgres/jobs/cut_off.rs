@@ -16,8 +16,8 @@ use crate::postgres::observe::waits;
 use crate::postgres::pgdata::{self, KeptTime, children};
 use crate::postgres::shared::{POLL, ProcessSet, Shared};
 use garden_client::disk;
-use proto::core::seen::{Led, TimePromised, Upstream};
-use proto::dcs::{FencePromise, RECORD_VERSION};
+use proto::core::seen::{Led, StoredGrant, Upstream};
+use proto::dcs::{CutOffRecord, RECORD_VERSION};
 use proto::ids::Epoch;
 use proto::time::MonoTime;
 use proto::wal::{Lsn, Timeline};
@@ -45,7 +45,7 @@ const ABSENT_LOOKS: u32 = 3;
 
 /// Records on disk that this standby must not follow the leader of `epoch`, and stops replication. Returns the value
 /// for `/fence/<me>`.
-pub(crate) async fn give(shared: &Shared, epoch: Epoch) -> Result<FencePromise, String> {
+pub(crate) async fn give(shared: &Shared, epoch: Epoch) -> Result<CutOffRecord, String> {
     let work = async {
         let wal_epoch = store(shared, epoch).await?;
         let client = connect::superuser(&shared.ctx)
@@ -69,7 +69,7 @@ pub(crate) async fn give(shared: &Shared, epoch: Epoch) -> Result<FencePromise, 
                 "a WAL receiver started again after the disconnection from the old leader",
             ));
         }
-        Ok(FencePromise {
+        Ok(CutOffRecord {
             v: RECORD_VERSION,
             epoch,
             wal_epoch,
@@ -92,8 +92,12 @@ pub(crate) async fn give(shared: &Shared, epoch: Epoch) -> Result<FencePromise, 
 /// Removes the cut-off (the recorded disconnection from the old leader) from disk, unless it belongs to a later epoch.
 pub(crate) async fn withdraw(shared: &Shared, epoch: Epoch) -> Result<(), String> {
     change(shared, move |state, torn| {
-        if torn || state.promised.is_some_and(|promised| promised <= epoch) {
-            state.promised = None;
+        if torn
+            || state
+                .cut_off_epoch
+                .is_some_and(|cut_off_epoch| cut_off_epoch <= epoch)
+        {
+            state.cut_off_epoch = None;
         }
     })
     .await
@@ -109,7 +113,7 @@ pub(crate) async fn note_wal_epoch(shared: Arc<Shared>, epoch: Epoch) -> Result<
     .map(drop)
 }
 
-/// Stores the epoch (leadership number) in which this member is the leader, which is also the epoch
+/// Stores the epoch in which this member is the leader, which is also the epoch
 /// of its WAL.
 pub(crate) async fn note_led(shared: Arc<Shared>, led: Led) -> Result<(), String> {
     change(&shared, move |state, _| {
@@ -121,12 +125,12 @@ pub(crate) async fn note_led(shared: Arc<Shared>, led: Led) -> Result<(), String
 }
 
 /// Stores that this member accepted a primary's failsafe request (S20). Respond only after this has succeeded.
-pub(crate) async fn promise_time(shared: &Shared, at: MonoTime) -> Result<(), String> {
+pub(crate) async fn store_grant(shared: &Shared, at: MonoTime) -> Result<(), String> {
     let kept = KeptTime {
         boot: clock::boot(),
         at: Some(at),
     };
-    change(shared, move |state, _| state.time_promised = Some(kept))
+    change(shared, move |state, _| state.stored_grant = Some(kept))
         .await
         .map(drop)
 }
@@ -134,17 +138,14 @@ pub(crate) async fn promise_time(shared: &Shared, at: MonoTime) -> Result<(), St
 /// Removes from disk the time at which this member last accepted `POST /failsafe`. A time later
 /// than `before` is kept, because a new failsafe request may have been accepted since the removal
 /// was requested.
-pub(crate) async fn forget_time_promised(
-    shared: Arc<Shared>,
-    before: MonoTime,
-) -> Result<(), String> {
+pub(crate) async fn forget_grant(shared: Arc<Shared>, before: MonoTime) -> Result<(), String> {
     change(&shared, move |state, _| {
-        let later = match KeptTime::now(state.time_promised) {
-            TimePromised::At(at) => at > before,
-            TimePromised::Unknown | TimePromised::Nothing => false,
+        let later = match KeptTime::now(state.stored_grant) {
+            StoredGrant::At(at) => at > before,
+            StoredGrant::Unknown | StoredGrant::Nothing => false,
         };
         if !later {
-            state.time_promised = Some(KeptTime::default());
+            state.stored_grant = Some(KeptTime::default());
         }
     })
     .await
@@ -154,8 +155,8 @@ pub(crate) async fn forget_time_promised(
 /// Records on disk that this standby must not follow the leader of `epoch`. Returns the epoch of the local WAL.
 async fn store(shared: &Shared, epoch: Epoch) -> Result<Epoch, String> {
     let state = change(shared, move |state, torn| {
-        let earlier = state.promised.filter(|_| !torn);
-        state.promised = Some(earlier.map_or(epoch, |earlier| earlier.max(epoch)));
+        let earlier = state.cut_off_epoch.filter(|_| !torn);
+        state.cut_off_epoch = Some(earlier.map_or(epoch, |earlier| earlier.max(epoch)));
     })
     .await?;
     Ok(state.wal_epoch)

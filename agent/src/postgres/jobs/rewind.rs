@@ -181,7 +181,7 @@ async fn rewind(
     .hiding(archive.as_deref().unwrap_or_default())
     .dies_with_us();
     let dir = pg.data_dir.clone();
-    let promise = pgdata::read_state(&dir).or_strictest().promised;
+    let cut_off = pgdata::read_state(&dir).or_strictest().cut_off_epoch;
     let marked = dir.clone();
     job.blocking(move || {
         remove_signal_files(&marked)?;
@@ -199,14 +199,14 @@ async fn rewind(
         outcome = tool::run_or_kill(tool, &job.cancel) => outcome,
         () = tell_of_a_silent_archive(&dir, archive.is_some()) => std::future::pending().await,
     };
-    conclude(job, outcome, promise, renumbered_above).await
+    conclude(job, outcome, cut_off, renumbered_above).await
 }
 
 /// Removes the rewind marker if `pg_rewind` has succeeded, or if the data directory is unchanged.
 async fn conclude(
     job: &JobCx,
     outcome: Result<tool::Output, tool::ToolError>,
-    promise: Option<proto::ids::Epoch>,
+    cut_off: Option<proto::ids::Epoch>,
     renumbered_above: Option<Timeline>,
 ) -> Result<(), JobError> {
     let dir = job.ctx().data_dir();
@@ -222,7 +222,7 @@ async fn conclude(
                 if let Some(source) = renumbered_above {
                     renumber::clean_up(&dir, source)?;
                 }
-                super::clone::own_state(&dir, promise)?;
+                super::clone::own_state(&dir, cut_off)?;
                 unmark(&dir)
             })
             .await

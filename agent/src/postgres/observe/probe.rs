@@ -143,7 +143,7 @@ pub async fn sample(ctx: &PgContext, state: &mut ProbeState) -> LocalPostgres {
     } else if disk.is_some() {
         state.control = ControlFile::default();
     }
-    let promise = match disk.as_ref().map(|d| d.state) {
+    let cut_off = match disk.as_ref().map(|d| d.state) {
         Some(found) => found.or_strictest(),
         None => state
             .last_disk
@@ -166,10 +166,10 @@ pub async fn sample(ctx: &PgContext, state: &mut ProbeState) -> LocalPostgres {
         major_version: ctx.major_version().await.unwrap_or(0),
         conf: state.conf.clone(),
         history: state.history.as_ref().and_then(|h| h.found.clone()),
-        promised: promise.promised,
-        wal_epoch: promise.wal_epoch,
-        led: promise.led,
-        time_promised: KeptTime::now(promise.time_promised),
+        cut_off_epoch: cut_off.cut_off_epoch,
+        wal_epoch: cut_off.wal_epoch,
+        led: cut_off.led,
+        stored_grant: KeptTime::now(cut_off.stored_grant),
         awaits_approval: ctx.lost.awaits_approval() && ctx.cluster().native.rewind_needs_approval,
     }
 }
@@ -177,10 +177,10 @@ pub async fn sample(ctx: &PgContext, state: &mut ProbeState) -> LocalPostgres {
 /// The content of the agent's state file that is assumed until the disk has responded; see
 /// [`FoundState::or_strictest`].
 const NOTHING_KNOWN: DurableState = DurableState {
-    promised: Some(Epoch::UNKNOWN),
+    cut_off_epoch: Some(Epoch::UNKNOWN),
     wal_epoch: Epoch(0),
     led: None,
-    time_promised: None,
+    stored_grant: None,
 };
 
 impl ProbeState {

@@ -4,7 +4,7 @@ use super::files::{file_mode, write_durably};
 use crate::clock;
 use garden_client::disk::read_small;
 use proto::core::seen::Remembered;
-use proto::core::seen::{Led, TimePromised};
+use proto::core::seen::{Led, StoredGrant};
 use proto::ids::Epoch;
 use proto::time::MonoTime;
 use serde::{Deserialize, Serialize};
@@ -18,19 +18,21 @@ pub const STATE_FILE: &str = "garden.state";
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DurableState {
     /// The cut-off (a standby's disconnection before a failover): this member must not replicate
-    /// from a leader whose epoch (leadership number) is this value or lower.
-    pub promised: Option<Epoch>,
+    /// from a leader whose epoch is this value or lower.
+    #[serde(rename = "promised")]
+    pub cut_off_epoch: Option<Epoch>,
     /// The epoch (leadership term) of the newest WAL that was received.
     pub wal_epoch: Epoch,
-    /// The last epoch (leadership number) in which this server was the primary.
+    /// The last epoch in which this server was the primary.
     #[serde(default)]
     pub led: Option<Led>,
     /// When this member last accepted a primary's failsafe request; `None` if this field was never written.
     #[serde(default)]
-    pub time_promised: Option<KeptTime>,
+    #[serde(rename = "time_promised")]
+    pub stored_grant: Option<KeptTime>,
 }
 
-/// When this member accepted a primary's failsafe request (a grant, [`TimePromised`]), as stored on disk.
+/// When this member accepted a primary's failsafe request (a grant, [`StoredGrant`]), as stored on disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeptTime {
     /// The id of the boot during which the failsafe request was accepted ([`clock::boot`]).
@@ -42,14 +44,14 @@ pub struct KeptTime {
 impl KeptTime {
     /// Interprets the stored time of an accepted failsafe request. After a reboot the time is unknown, because the
     /// monotonic clock has restarted.
-    pub fn now(kept: Option<Self>) -> TimePromised {
+    pub fn now(kept: Option<Self>) -> StoredGrant {
         match kept {
-            None => TimePromised::Unknown,
-            Some(Self { at: None, .. }) => TimePromised::Nothing,
+            None => StoredGrant::Unknown,
+            Some(Self { at: None, .. }) => StoredGrant::Nothing,
             Some(Self { boot, at: Some(at) }) if boot.is_some() && boot == clock::boot() => {
-                TimePromised::At(at)
+                StoredGrant::At(at)
             }
-            Some(_) => TimePromised::Unknown,
+            Some(_) => StoredGrant::Unknown,
         }
     }
 }
@@ -68,17 +70,17 @@ pub enum FoundState {
 impl FoundState {
     /// The state to act on. If the file is unreadable, the member follows no leader: the file may
     /// have recorded that this standby must stay disconnected from an old leader, and reconnecting
-    /// could lose an acknowledged commit. The epoch (leadership number) of its WAL then counts as
+    /// could lose an acknowledged commit. The epoch of its WAL then counts as
     /// the lowest, which gives no advantage in an election.
     pub fn or_strictest(self) -> DurableState {
         match self {
             Self::Known(state) => state,
             Self::Never => DurableState::default(),
             Self::Unknown => DurableState {
-                promised: Some(Epoch::UNKNOWN),
+                cut_off_epoch: Some(Epoch::UNKNOWN),
                 wal_epoch: Epoch(0),
                 led: None,
-                time_promised: None,
+                stored_grant: None,
             },
         }
     }
@@ -133,13 +135,13 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory");
         assert_eq!(read_state(dir.path()), FoundState::Never);
         let state = DurableState {
-            promised: Some(Epoch(7)),
+            cut_off_epoch: Some(Epoch(7)),
             wal_epoch: Epoch(6),
             led: Some(Led {
                 epoch: Epoch(5),
                 native: true,
             }),
-            time_promised: Some(KeptTime {
+            stored_grant: Some(KeptTime {
                 boot: Some(u64::MAX),
                 at: Some(MonoTime(7)),
             }),
@@ -153,23 +155,23 @@ mod tests {
             assert_eq!(read_state(dir.path()), FoundState::Unknown, "cut at {cut}");
         }
         let strict = read_state(dir.path()).or_strictest();
-        assert_eq!(strict.promised, Some(Epoch::UNKNOWN));
+        assert_eq!(strict.cut_off_epoch, Some(Epoch::UNKNOWN));
     }
 
     #[test]
     fn the_time_of_a_failsafe_grant_is_unknown_after_a_reboot() {
         let kept = |boot, at| KeptTime::now(Some(KeptTime { boot, at }));
         let at = Some(MonoTime(7));
-        assert_eq!(KeptTime::now(None), TimePromised::Unknown);
-        assert_eq!(kept(None, None), TimePromised::Nothing);
-        assert_eq!(kept(clock::boot(), at), TimePromised::At(MonoTime(7)));
+        assert_eq!(KeptTime::now(None), StoredGrant::Unknown);
+        assert_eq!(kept(None, None), StoredGrant::Nothing);
+        assert_eq!(kept(clock::boot(), at), StoredGrant::At(MonoTime(7)));
         assert_eq!(
             kept(clock::boot().map(|boot| boot ^ 1), at),
-            TimePromised::Unknown
+            StoredGrant::Unknown
         );
-        assert_eq!(kept(None, at), TimePromised::Unknown);
+        assert_eq!(kept(None, at), StoredGrant::Unknown);
         let before: DurableState =
             serde_json::from_str(r#"{"promised":null,"wal_epoch":3}"#).expect("the first form");
-        assert_eq!(before.time_promised, None);
+        assert_eq!(before.stored_grant, None);
     }
 }

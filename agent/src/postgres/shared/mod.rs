@@ -126,10 +126,10 @@ impl Shared {
     }
 
     fn conf_of(&self, wanted: WantedConf, standby: bool, follow: &Upstream) -> ConfState {
-        let promised = self.promised();
+        let is_cut_off = self.is_cut_off();
         ConfState {
-            upstream: follow.allowed(standby, promised),
-            cut_off: standby && promised,
+            upstream: follow.allowed(standby, is_cut_off),
+            cut_off: standby && is_cut_off,
             archive_off: standby && self.archive_off.load(Ordering::Relaxed),
             as_primary: wanted.as_primary,
             sync_names: wanted.sync_names().map(str::to_owned),
@@ -142,10 +142,10 @@ impl Shared {
 
     /// Whether the state file records that this standby must stay disconnected from an old leader
     /// (a cut-off). Also `true` if the file is unreadable.
-    pub fn promised(&self) -> bool {
+    pub fn is_cut_off(&self) -> bool {
         pgdata::read_state(&self.ctx.data_dir())
             .or_strictest()
-            .promised
+            .cut_off_epoch
             .is_some()
     }
 
@@ -165,7 +165,7 @@ impl Shared {
         let waited = same_number::ask_once(&self.ctx, &state.upstream).await;
         let _writer = self.files.lock().await;
         // S19: a cut-off may have overtaken this write, and must not be undone.
-        if waited && self.promised() {
+        if waited && self.is_cut_off() {
             return Err(ConfError::CutOff);
         }
         if !state.has_sync_names() {

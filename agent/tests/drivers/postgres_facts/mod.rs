@@ -33,7 +33,7 @@ async fn the_state_of_a_primary_and_its_standby_is_found() {
     let seen = primary.sample(&mut state).await;
     assert_eq!(seen.data_dir, DataDir::Initialised);
     assert_eq!(seen.process, Process::Alive { pid: primary.pid() });
-    assert_eq!((seen.signal_file, seen.promised), (false, None));
+    assert_eq!((seen.signal_file, seen.cut_off_epoch), (false, None));
     let sample = answer(&seen).expect("answers");
     assert!(
         !sample.in_recovery && sample.flush_lsn > Lsn::NONE,
@@ -79,7 +79,7 @@ async fn the_state_of_a_primary_and_its_standby_is_found() {
     check_walsender(&primary, &standby, &upstream).await;
     check_slots(&primary, &mut state).await;
     check_slot_copy(&primary, &mut standby, &follow, &mut standby_state).await;
-    check_promise(&mut standby, &upstream, &mut standby_state).await;
+    check_cut_off(&mut standby, &upstream, &mut standby_state).await;
     check_shutdown(&mut primary, &mut state).await;
 }
 
@@ -199,7 +199,7 @@ async fn check_walsender(primary: &Node, standby: &Node, upstream: &Upstream) {
 
 /// Asserts that a reload stops the WAL receiver when a standby disconnects from its leader (a cut-off), and that only
 /// the agent's recovery settings remain in the files.
-async fn check_promise(standby: &mut Node, upstream: &Upstream, state: &mut ProbeState) {
+async fn check_cut_off(standby: &mut Node, upstream: &Upstream, state: &mut ProbeState) {
     let auto = fs::read_to_string(standby.data().join("postgresql.auto.conf")).expect("read");
     assert_eq!(auto, "# kept\nwork_mem = '5MB'\n");
     let cut = ConfState {

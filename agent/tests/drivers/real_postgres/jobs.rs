@@ -103,7 +103,7 @@ fn a_bootstrapped_cluster_has_its_roles_and_survives_stop_and_start() {
         assert!(!sql_of(&sample).expect("just checked").in_recovery);
         let restart = Job::Restart {
             timeout: TIMEOUT,
-            wish: None,
+            request: None,
             follow: Upstream::None,
         };
         let before = a.query("SELECT pg_postmaster_start_time()").await;
@@ -181,7 +181,7 @@ fn a_promotion_skips_timelines_that_exist_and_others_can_follow() {
         a.streams_from(&b).await;
         let restart = |follow| Job::Restart {
             timeout: TIMEOUT,
-            wish: None,
+            request: None,
             follow,
         };
         assert_eq!(b.job(restart(Upstream::None)).await, JobEnd::Done);
@@ -361,7 +361,7 @@ fn the_last_copy_of_the_data_is_never_removed() {
             source: node.upstream(),
             follow: node.upstream(),
             basebackup_only: true,
-            wish: Some(2),
+            request: Some(2),
         };
         assert!(
             why(&a.job(from(&b)).await).contains("last copy"),
@@ -373,7 +373,7 @@ fn the_last_copy_of_the_data_is_never_removed() {
             source: a.upstream(),
             follow: a.upstream(),
             basebackup_only: true,
-            wish: Some(1),
+            request: Some(1),
         };
         let before = std::fs::metadata(b.data().join("PG_VERSION"))
             .expect("there")
@@ -413,15 +413,15 @@ fn a_standby_receives_no_wal_until_its_cut_off_is_withdrawn() {
         b.driver.note_wal_epoch(Epoch(4));
         b.sample(|pg| pg.wal_epoch == Epoch(4)).await;
         let started = Instant::now();
-        b.driver.promise(Epoch(4));
-        let TaskResult::Promised(promise) = b.task(Task::Promise).await else {
+        b.driver.cut_off(Epoch(4));
+        let TaskResult::CutOff(cut_off) = b.task(Task::CutOff).await else {
             panic!("this server is a primary")
         };
         println!("promise: {:?}", started.elapsed());
-        assert_eq!((promise.epoch, promise.wal_epoch), (Epoch(4), Epoch(4)));
-        assert_eq!(promise.timeline, Timeline(1));
+        assert_eq!((cut_off.epoch, cut_off.wal_epoch), (Epoch(4), Epoch(4)));
+        assert_eq!(cut_off.timeline, Timeline(1));
         let stored = DurableState {
-            promised: Some(Epoch(4)),
+            cut_off_epoch: Some(Epoch(4)),
             wal_epoch: Epoch(4),
             ..DurableState::default()
         };
@@ -433,7 +433,7 @@ fn a_standby_receives_no_wal_until_its_cut_off_is_withdrawn() {
         done(&mut b, follow(&a)).await;
         let restart = Job::Restart {
             timeout: TIMEOUT,
-            wish: None,
+            request: None,
             follow: a.upstream(),
         };
         done(&mut b, restart).await;
@@ -441,22 +441,22 @@ fn a_standby_receives_no_wal_until_its_cut_off_is_withdrawn() {
         let sql = sql_of(&sample).expect("just checked");
         assert_eq!(sql.receiver, None);
         assert!(
-            sql.replay_lsn <= promise.lsn,
+            sql.replay_lsn <= cut_off.lsn,
             "{} > {}",
             sql.replay_lsn,
-            promise.lsn
+            cut_off.lsn
         );
-        assert_eq!(sample.promised, Some(Epoch(4)));
+        assert_eq!(sample.cut_off_epoch, Some(Epoch(4)));
 
         b.driver.withdraw(Epoch(3));
-        assert_eq!(b.task(Task::Promise).await, TaskResult::Done);
+        assert_eq!(b.task(Task::CutOff).await, TaskResult::Done);
         assert_eq!(
             pgdata::read_state(&b.data()),
             FoundState::Known(stored),
             "an earlier epoch"
         );
         b.driver.withdraw(Epoch(4));
-        assert_eq!(b.task(Task::Promise).await, TaskResult::Done);
+        assert_eq!(b.task(Task::CutOff).await, TaskResult::Done);
         done(&mut b, follow(&a)).await;
         b.streams_from(&a).await;
         b.query_until(

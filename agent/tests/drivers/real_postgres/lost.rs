@@ -51,7 +51,7 @@ fn reinitialize(source: &Node) -> Job {
         source: source.upstream(),
         follow: source.upstream(),
         basebackup_only: false,
-        wish: Some(1),
+        request: Some(1),
     }
 }
 

@@ -79,11 +79,11 @@ fn no_data_is_removed_if_the_copy_cannot_be_made_or_is_not_allowed() {
         let mut b = Node::new("b", 23731, "");
         assert_eq!(b.job(clone_of(&a)).await, JobEnd::Done);
         b.streams_from(&a).await;
-        let again = |wish| Job::Reinitialize {
+        let again = |request| Job::Reinitialize {
             source: a.upstream(),
             follow: Upstream::None,
             basebackup_only: false,
-            wish,
+            request,
         };
         let started = b.query("SELECT pg_postmaster_start_time()").await;
         let end = b.job(again(None)).await;
@@ -124,7 +124,7 @@ fn a_directory_without_a_control_file_is_removed_only_if_an_operator_asks() {
             source: a.upstream(),
             follow: a.upstream(),
             basebackup_only: false,
-            wish: Some(1),
+            request: Some(1),
         };
         assert_eq!(b.job(asked).await, JobEnd::Done);
         b.streams_from(&a).await;
@@ -152,11 +152,11 @@ fn a_rewind_can_use_the_archive_after_a_cut_off() {
         assert_eq!(b.job(promote).await, JobEnd::Done);
         a.query("CREATE TABLE only_here()").await;
         stop(&mut a).await;
-        let promise = DurableState {
-            promised: Some(Epoch(3)),
+        let cut_off = DurableState {
+            cut_off_epoch: Some(Epoch(3)),
             ..DurableState::default()
         };
-        pgdata::save_state(&a.data(), &promise).expect("stored");
+        pgdata::save_state(&a.data(), &cut_off).expect("stored");
         let alone = Job::StartStandby {
             follow: Upstream::None,
             timeout: TIMEOUT,
@@ -237,7 +237,7 @@ fn reinit_can_clone_from_a_standby() {
             source: b.upstream(),
             follow: a.upstream(),
             basebackup_only: false,
-            wish: Some(1),
+            request: Some(1),
         };
         assert_eq!(c.job(again).await, JobEnd::Done);
         c.streams_from(&a).await;

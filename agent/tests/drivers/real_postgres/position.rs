@@ -4,9 +4,9 @@ use crate::postgres::{Node, TIMEOUT, as_postgres, clone_of, primary, sql_of};
 use garden_agent::clock;
 use garden_agent::postgres::{PgEvent, connect};
 use proto::core::seen::{
-    Failure, Job, JobEnd, Process, StopMode, StopReason, Task, TaskResult, TimePromised, Upstream,
+    Failure, Job, JobEnd, Process, StopMode, StopReason, StoredGrant, Task, TaskResult, Upstream,
 };
-use proto::dcs::FencePromise;
+use proto::dcs::CutOffRecord;
 use proto::ids::Epoch;
 use proto::time::MonoTime;
 use proto::wal::{Lsn, Timeline};
@@ -39,11 +39,11 @@ async fn start_alone(node: &mut Node) {
 
 /// Disconnects the standby from its leader and records that (a cut-off). During WAL replay this may need several
 /// attempts.
-async fn promise(node: &mut Node, epoch: Epoch) -> FencePromise {
+async fn cut_off(node: &mut Node, epoch: Epoch) -> CutOffRecord {
     loop {
-        node.driver.promise(epoch);
-        match node.task(Task::Promise).await {
-            TaskResult::Promised(promise) => return promise,
+        node.driver.cut_off(epoch);
+        match node.task(Task::CutOff).await {
+            TaskResult::CutOff(cut_off) => return cut_off,
             TaskResult::Failed(why) => assert!(why.contains("not replayed to its end"), "{why}"),
             other => panic!("{other:?}"),
         }
@@ -71,13 +71,13 @@ fn a_cut_off_after_a_crash_reports_all_acknowledged_wal() {
         a.query_until(&flushed, "1").await;
         crash(&mut b).await;
         start_alone(&mut b).await;
-        let promise = promise(&mut b, Epoch(4)).await;
+        let cut_off = cut_off(&mut b, Epoch(4)).await;
         let acknowledged: Lsn = acknowledged.parse().expect("a position");
         assert!(
-            promise.lsn >= acknowledged,
+            cut_off.lsn >= acknowledged,
             "{} was acknowledged, and {} promised",
             acknowledged,
-            promise.lsn
+            cut_off.lsn
         );
         let known = b.sample(|pg| sql_of(pg).is_some_and(|sql| !sql.lower_bound));
         let known = known.await;
@@ -133,17 +133,14 @@ fn a_standby_that_crashed_after_a_failover_is_on_the_new_timeline() {
 fn a_failsafe_grant_is_stored_on_disk_until_it_is_cleared() {
     as_postgres(async {
         let mut a = primary("a", 21620, "").await;
-        a.sample(|pg| pg.time_promised == TimePromised::Unknown)
-            .await;
+        a.sample(|pg| pg.stored_grant == StoredGrant::Unknown).await;
         let now = clock::now();
-        a.driver.promise_time(now).await.expect("stored");
+        a.driver.store_grant(now).await.expect("stored");
         // Each sample reads the time of the last failsafe grant from disk, as a restarted agent would.
-        a.sample(|pg| pg.time_promised == TimePromised::At(now))
-            .await;
-        a.driver.forget_time_promised(now - Duration::from_secs(1));
-        a.driver.forget_time_promised(now);
-        a.sample(|pg| pg.time_promised == TimePromised::Nothing)
-            .await;
+        a.sample(|pg| pg.stored_grant == StoredGrant::At(now)).await;
+        a.driver.forget_grant(now - Duration::from_secs(1));
+        a.driver.forget_grant(now);
+        a.sample(|pg| pg.stored_grant == StoredGrant::Nothing).await;
     });
 }
 
@@ -303,8 +300,8 @@ fn a_slow_archive_that_stalls_replay_at_a_segment_switch_is_not_the_end() {
         })
         .await;
         std::fs::remove_file(hold).expect("remove");
-        let promised = promise(&mut b, Epoch(4)).await.lsn;
-        assert!(promised >= acknowledged, "{promised} of {acknowledged}");
+        let published = cut_off(&mut b, Epoch(4)).await.lsn;
+        assert!(published >= acknowledged, "{published} of {acknowledged}");
     });
 }
 
@@ -325,7 +322,7 @@ fn a_standby_with_a_slow_archive_finds_the_end_of_its_wal_without_pg_waldump() {
         assert_eq!(b.query(INTERVAL).await.as_deref(), Some("5s"));
         b.sample(|pg| sql_of(pg).is_some_and(|sql| !sql.lower_bound))
             .await;
-        promise(&mut b, Epoch(4)).await;
+        cut_off(&mut b, Epoch(4)).await;
         assert_eq!(b.query(INTERVAL).await.as_deref(), Some("250ms"));
     });
 }

@@ -23,7 +23,7 @@ async fn is_repaired(port: u16, extra: &str, damage: impl FnOnce(&Path)) {
         source: a.upstream(),
         follow: a.upstream(),
         basebackup_only: false,
-        wish: Some(1),
+        request: Some(1),
     };
     assert_eq!(b.job(reinitialize).await, JobEnd::Done);
     b.streams_from(&a).await;

@@ -163,12 +163,12 @@ fn a_cut_off_waits_for_a_stalled_startup_process() {
         let sql = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'startup'";
         let startup = Pid::from_raw(number(&b, sql).await);
         kill(startup, Signal::SIGSTOP).expect("stop");
-        b.driver.promise(proto::ids::Epoch(4));
-        let early = tokio::time::timeout(Duration::from_secs(2), b.task(Task::Promise)).await;
+        b.driver.cut_off(proto::ids::Epoch(4));
+        let early = tokio::time::timeout(Duration::from_secs(2), b.task(Task::CutOff)).await;
         kill(startup, Signal::SIGCONT).expect("continue");
         assert!(early.is_err(), "{early:?}");
-        let result = b.task(Task::Promise).await;
-        assert!(matches!(result, TaskResult::Promised(_)), "{result:?}");
+        let result = b.task(Task::CutOff).await;
+        assert!(matches!(result, TaskResult::CutOff(_)), "{result:?}");
     });
 }
 

@@ -91,7 +91,7 @@ fn a_restart_with_broken_configuration_does_not_stop_the_server() {
         let before = a.query(started).await;
         let restart = || Job::Restart {
             timeout: TIMEOUT,
-            wish: Some(1),
+            request: Some(1),
             follow: Upstream::None,
         };
         for (file, line) in [
@@ -134,7 +134,7 @@ fn a_standby_needs_only_the_replication_user() {
             source: a.upstream(),
             follow: a.upstream(),
             basebackup_only: false,
-            wish: Some(1),
+            request: Some(1),
         };
         assert_eq!(b.job(copy).await, JobEnd::Done);
         b.streams_from(&a).await;
@@ -189,7 +189,7 @@ fn a_standby_that_hangs_in_its_start_can_be_restarted_and_copied_again() {
         b.streams_from(&a).await;
         let restart = |timeout| Job::Restart {
             timeout,
-            wish: Some(1),
+            request: Some(1),
             follow: a.upstream(),
         };
         std::fs::write(root.join("hang"), "").expect("write");
@@ -215,7 +215,7 @@ fn a_standby_that_hangs_in_its_start_can_be_restarted_and_copied_again() {
             source: a.upstream(),
             follow: a.upstream(),
             basebackup_only: false,
-            wish: Some(2),
+            request: Some(2),
         };
         assert_eq!(b.job(copy).await, JobEnd::Done);
         b.streams_from(&a).await;

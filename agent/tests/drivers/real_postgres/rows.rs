@@ -30,7 +30,7 @@ fn again_from(source: &Node) -> Job {
         source: source.upstream(),
         follow: source.upstream(),
         basebackup_only: false,
-        wish: Some(1),
+        request: Some(1),
     }
 }
 

@@ -10,7 +10,7 @@ use proto::ids::JobId;
 fn restart(node: &mut Node) -> JobId {
     node.start(Job::Restart {
         timeout: TIMEOUT,
-        wish: None,
+        request: None,
         follow: Upstream::None,
     })
 }

@@ -86,7 +86,7 @@ fn a_standby_is_started_for_the_leaders_timeline_and_not_for_the_latest_one() {
         c.driver.leaders_timeline(Some(Timeline(3)));
         let restart = Job::Restart {
             timeout: TIMEOUT,
-            wish: None,
+            request: None,
             follow: a.upstream(),
         };
         assert_eq!(c.job(restart).await, JobEnd::Done);

@@ -37,7 +37,7 @@ pub fn family(mutation: Mutation) -> Option<(Shape, Family)> {
         Mutation::NamesakeTrusted => (of(1), copied),
         Mutation::RestoreUnnoticed => (synchronous(DEFAULT), older_sync_key),
         Mutation::GrantWithoutStream => (synchronous(DEFAULT), standbys_restart),
-        Mutation::PromiseKept => (strict_pair, barred_standby),
+        Mutation::CutOffKept => (strict_pair, barred_standby),
         Mutation::PauseBreaksGrant => (DEFAULT, named_in_pause),
         Mutation::WalEndUnread => (PLAIN, rewound_and_lost),
         Mutation::AnswerUnchecked => (QUIET, address_reused),

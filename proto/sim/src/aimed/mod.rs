@@ -157,7 +157,7 @@ fn crossing(aim: &mut Aim<'_>) {
 
 /// A standby's first attempt to publish its cut-off (its disconnection from the leader) is lost, and the second is
 /// delayed by seconds. The third succeeds, and the cut-off is withdrawn before the second attempt arrives.
-fn late_promise(aim: &mut Aim<'_>) {
+fn late_cut_off(aim: &mut Aim<'_>) {
     let back = aim.ms(2_450, 2_800);
     aim.on(Kind::AgentFreeze, aim.p, (100, back - 100));
     aim.cut(Kind::CutPg, aim.p, aim.b, (100, 4_000));
@@ -208,7 +208,7 @@ fn heard_by_one(aim: &mut Aim<'_>) {
 }
 
 /// All members accept the failsafe request of a primary without etcd, and then lose contact with it.
-fn promised_and_gone(aim: &mut Aim<'_>) {
+fn cut_off_and_gone(aim: &mut Aim<'_>) {
     let from = aim.ms(300, 2_000);
     aim.on(Kind::CutEtcd, aim.p, (from, 28_000));
     let unheard = from + aim.ms(4_000, 10_000);
@@ -372,13 +372,13 @@ fn family(mutation: Mutation) -> Option<(Shape, Family)> {
         Mutation::RenewWithoutCompare => (PLAIN, late_renewal),
         Mutation::CheckWithoutCompare => (QUIET, unseen_challenge),
         Mutation::VouchedByOne => (QUIET, two_against_one),
-        Mutation::HoldBackIgnored => (FENCED, alone_after_recovery),
+        Mutation::UnreadyIgnored => (FENCED, alone_after_recovery),
         Mutation::LatestTimeline => (PLAIN, by_hand_with_an_archive),
         Mutation::FenceNotCompared => (FENCED, crossing),
         Mutation::WithdrawWithoutCompare => (FENCED, crossing),
         Mutation::WithdrawDiskFirst => (FENCED, crossing),
-        Mutation::PromiseWithoutCompare => (FENCED, late_promise),
-        Mutation::PromiseForgotten => (FENCED, restarted_voter),
+        Mutation::CutOffWithoutCompare => (FENCED, late_cut_off),
+        Mutation::CutOffForgotten => (FENCED, restarted_voter),
         Mutation::SyncWithoutCompare => (FENCED, late_key),
         Mutation::InitializeWithoutCompare => (PLAIN, slow_birth),
         // With rewind or reinitialization, the old primary would be on the right timeline again by then.
@@ -395,7 +395,7 @@ fn family(mutation: Mutation) -> Option<(Shape, Family)> {
         Mutation::NamesUnproved => (SYNCHRONOUS, lagging_successor),
         Mutation::NamesEmptyAtPromotion => (QUORUM, alone_after_promotion),
         Mutation::FailsafeMajority => (FAILSAFE, heard_by_one),
-        Mutation::FailsafeForgotten => (FAILSAFE, promised_and_gone),
+        Mutation::FailsafeForgotten => (FAILSAFE, cut_off_and_gone),
         Mutation::RequestsKept => (STRICT, asked_without_leader),
         Mutation::UnfinishedHidden => (PLAIN, half_a_copy),
         Mutation::WipeUnchecked => (PLAIN, copy_of_a_standby),

@@ -31,7 +31,7 @@ impl World {
             if let Some(left) = self.left_undone(n) {
                 return Some(left);
             }
-            if self.nodes[n].disk.promised.is_some() {
+            if self.nodes[n].disk.cut_off_epoch.is_some() {
                 return Some(format!("{me} keeps its promise"));
             }
             if n != leader {
@@ -59,9 +59,9 @@ impl World {
     }
 
     fn stands(&self, key: &str, entry: &Entry) -> bool {
-        let promises =
-            |view: &ClusterView| view.fences.values().any(|f| f.promise.epoch > Epoch(0));
-        key.starts_with("fence/") && promises(&self.reader.read(key, entry))
+        let cut_offs =
+            |view: &ClusterView| view.fences.values().any(|f| f.cut_off.epoch > Epoch(0));
+        key.starts_with("fence/") && cut_offs(&self.reader.read(key, entry))
     }
 
     fn unsettled_keys(&self, name: &MemberName) -> Option<String> {
@@ -128,7 +128,7 @@ impl World {
             let agent = self.nodes[leader].agent.as_ref();
             let why = agent
                 .and_then(|a| a.standing.clone())
-                .map(|s| (s.role, s.leader_until, s.hold_back));
+                .map(|s| (s.role, s.leader_until, s.unready));
             let rule = agent.map_or("down", |a| a.m.last_rule.as_ref());
             return Err(format!(
                 "n{leader} writes but is not announced: {rule} {why:?}"
@@ -185,11 +185,11 @@ impl World {
     pub fn patience(&self) -> T {
         let wait = self.takeover_wait();
         // S20: a restarted agent may have given a failsafe grant of this length before its restart.
-        let promised = match self.config.failsafe_mode {
+        let granted = match self.config.failsafe_mode {
             Some(true) => nanos(self.config.timing.ttl()),
             Some(false) => 0,
             None => wait,
         };
-        2 * wait + 10 * SEC + promised
+        2 * wait + 10 * SEC + granted
     }
 }

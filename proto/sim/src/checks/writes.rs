@@ -120,7 +120,7 @@ impl World {
     /// Whether the member's agent and PostgreSQL run, and it reaches etcd.
     pub fn is_fit(&self, n: usize) -> bool {
         let node = &self.nodes[n];
-        let stays = node.agent.as_ref().is_some_and(|a| !a.o.wishes.shutdown);
+        let stays = node.agent.as_ref().is_some_and(|a| !a.o.requests.shutdown);
         let runs = node.pg.run == Run::Running && node.disk.dir == DataDir::Initialised;
         stays && runs && self.answers_rest(n) && self.net.both(Plane::Etcd, n, ETCD)
     }

@@ -5,7 +5,7 @@ use super::super::network::{CLIENT, ETCD, Plane, Responder};
 use super::super::postgres::Run;
 use super::super::world::{Ev, ToAgent, World};
 use super::{Fault, Kind};
-use proto::core::seen::TimePromised;
+use proto::core::seen::StoredGrant;
 use proto::dcs::{Key, RecordState};
 use proto::ids::LeaseId;
 use serde_json::json;
@@ -64,9 +64,9 @@ impl World {
                 count(&mut node.kept_down, begins);
                 if begins {
                     if let Some(agent) = node.agent.as_mut() {
-                        agent.o.wishes.shutdown = true;
+                        agent.o.requests.shutdown = true;
                         if n % 2 == 1 {
-                            agent.o.wishes.urgency = proto::core::seen::Urgency::Awaited;
+                            agent.o.requests.urgency = proto::core::seen::Urgency::Awaited;
                         }
                     }
                     self.decide(n);
@@ -254,9 +254,9 @@ impl World {
             self.nodes[n].guard = None;
             // The monotonic clock restarts with the machine, so the stored time of a failsafe grant becomes
             // meaningless.
-            let kept = &mut self.nodes[n].disk.time_promised;
-            if matches!(kept, TimePromised::At(_)) {
-                *kept = TimePromised::Unknown;
+            let kept = &mut self.nodes[n].disk.stored_grant;
+            if matches!(kept, StoredGrant::At(_)) {
+                *kept = StoredGrant::Unknown;
             }
         } else if !self.nodes[n].powered {
             self.nodes[n].powered = true;

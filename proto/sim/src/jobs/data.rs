@@ -49,9 +49,9 @@ impl World {
             writer: n,
         });
         let disk = &self.nodes[n].disk;
-        let (wal_epoch, time_promised) = (disk.wal_epoch, disk.time_promised);
+        let (wal_epoch, stored_grant) = (disk.wal_epoch, disk.stored_grant);
         self.nodes[n].disk = Disk {
-            time_promised,
+            stored_grant,
             dir: DataDir::Initialised,
             system: self.systems,
             branch: self.branches.len() - 1,
@@ -71,8 +71,8 @@ impl World {
         self.kill_postgres(n, 0);
         let disk = &mut self.nodes[n].disk;
         *disk = Disk {
-            promised: disk.promised,
-            time_promised: disk.time_promised,
+            cut_off_epoch: disk.cut_off_epoch,
+            stored_grant: disk.stored_grant,
             ..Disk::empty()
         };
         self.end_job(n, end);
@@ -161,11 +161,11 @@ impl World {
             replay: theirs.flush,
             consistent: theirs.flush,
             signal: true,
-            promised: mine.promised,
+            cut_off_epoch: mine.cut_off_epoch,
             wal_epoch: proto::ids::Epoch(0),
             led: None,
             slots: Vec::new(),
-            time_promised: mine.time_promised,
+            stored_grant: mine.stored_grant,
             ..theirs
         };
     }

@@ -13,7 +13,7 @@ use super::clock::{MS, SEC, T};
 use super::world::{Ev, World};
 use crate::trace::Tag;
 use proto::core::judge::standby_names::{ParsedNames, parse_names};
-use proto::core::seen::{ControlState, DataDir, Led, TimePromised, Upstream};
+use proto::core::seen::{ControlState, DataDir, Led, StoredGrant, Upstream};
 use proto::ids::Epoch;
 use std::rc::Rc;
 pub use streaming::Conn;
@@ -180,11 +180,11 @@ pub struct Disk {
     pub ckpt_tli: u32,
     pub signal: bool,
     pub max_tli: u32,
-    pub promised: Option<Epoch>,
+    pub cut_off_epoch: Option<Epoch>,
     pub wal_epoch: Epoch,
     pub led: Option<Led>,
     pub remembered: Option<Box<proto::core::seen::Remembered>>,
-    pub time_promised: TimePromised,
+    pub stored_grant: StoredGrant,
     pub slots: Vec<slots::Slot>,
 }
 
@@ -205,11 +205,11 @@ impl Disk {
             ckpt_tli: 0,
             signal: false,
             max_tli: 0,
-            promised: None,
+            cut_off_epoch: None,
             wal_epoch: Epoch(0),
             led: None,
             remembered: None,
-            time_promised: TimePromised::Unknown,
+            stored_grant: StoredGrant::Unknown,
             slots: Vec::new(),
         }
     }

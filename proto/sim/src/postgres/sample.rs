@@ -67,13 +67,13 @@ impl World {
                     "2026-01-01T00:00:00+00:00".to_owned(),
                 )
             }),
-            promised: match node.hidden {
-                0 => disk.promised,
+            cut_off_epoch: match node.hidden {
+                0 => disk.cut_off_epoch,
                 _ => Some(Epoch::UNKNOWN),
             },
             wal_epoch: disk.wal_epoch,
             led: disk.led,
-            time_promised: disk.time_promised,
+            stored_grant: disk.stored_grant,
             awaits_approval: false,
             recovers: node.pg.run == Run::Starting
                 && !disk.signal

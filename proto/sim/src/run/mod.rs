@@ -177,7 +177,7 @@ fn run_plan(plan: &Plan, nursery: &mut Nursery, told: bool) -> Outcome {
             world.look_for_harm();
         }
     }
-    promised_time(&mut world, plan);
+    open_grant(&mut world, plan);
     if world.failed.is_none() {
         world.heal();
         settle(&mut world, plan);
@@ -254,7 +254,7 @@ fn more_patience(world: &World, plan: &Plan) -> T {
 }
 
 /// L5: in failsafe mode, an outage of etcd alone must not stop the primary.
-fn promised_time(world: &mut World, plan: &Plan) {
+fn open_grant(world: &mut World, plan: &Plan) {
     let away = |f: &Fault| matches!(f.kind, Kind::EtcdDown | Kind::EtcdLeaderChange);
     let alone = !plan.faults.is_empty() && plan.faults.iter().all(away);
     if plan.shape.failsafe && alone && !plan.birth && world.leader_lost() {

@@ -6,28 +6,28 @@ use super::super::mutation::Mutation;
 use super::super::postgres::Run;
 use super::super::wire::{For, Req};
 use super::super::world::{ToAgent, World};
-use super::{COMMIT_LIMIT, PROMISE_LIMIT, RELOAD_LIMIT};
+use super::{COMMIT_LIMIT, CUT_OFF_LIMIT, RELOAD_LIMIT};
 use proto::core::judge::transactions;
 use proto::core::seen::{Task, TaskResult, Upstream};
-use proto::dcs::FencePromise;
+use proto::dcs::CutOffRecord;
 use proto::ids::Epoch;
 use proto::wal::Timeline;
 
 impl World {
-    pub fn promise(&mut self, n: usize, epoch: Epoch) {
-        self.begin(n, Task::Promise);
+    pub fn cut_off(&mut self, n: usize, epoch: Epoch) {
+        self.begin(n, Task::CutOff);
         let disk = &mut self.nodes[n].disk;
-        disk.promised = disk.promised.max(Some(epoch));
+        disk.cut_off_epoch = disk.cut_off_epoch.max(Some(epoch));
         let running = self.nodes[n].pg.is_open();
         if !running || !self.nodes[n].pg.in_recovery {
             let failed = TaskResult::Failed("a primary makes no promise".into());
-            return self.task_after(n, 5 * MS, Task::Promise, failed);
+            return self.task_after(n, 5 * MS, Task::CutOff, failed);
         }
         if !self.has(Mutation::StreamNotCut) {
             let names = self.agent(n).applied.sync_names.clone();
             if !self.reload(n, &names, &Upstream::None) {
                 let unseen = TaskResult::Failed("the reload was not seen".into());
-                return self.task_after(n, RELOAD_LIMIT, Task::Promise, unseen);
+                return self.task_after(n, RELOAD_LIMIT, Task::CutOff, unseen);
             }
             self.agent(n).applied.upstream = Upstream::None;
             (
@@ -44,14 +44,14 @@ impl World {
     /// replay.
     pub fn cut_done(&mut self, n: usize, epoch: u64) {
         if self.says_too_little(n) {
-            if self.now >= self.agent(n).cut_since + PROMISE_LIMIT {
+            if self.now >= self.agent(n).cut_since + CUT_OFF_LIMIT {
                 let late = TaskResult::Failed("the promise took too long".into());
-                return self.task_done(n, Task::Promise, late, None);
+                return self.task_done(n, Task::CutOff, late, None);
             }
             return self.agent_after(n, 100 * MS, ToAgent::Cut { epoch });
         }
         let disk = &self.nodes[n].disk;
-        let promise = FencePromise {
+        let cut_off = CutOffRecord {
             v: proto::dcs::RECORD_VERSION,
             epoch: Epoch(epoch),
             wal_epoch: disk.wal_epoch,
@@ -61,18 +61,18 @@ impl World {
         };
         let up = self.nodes[n].pg.run == Run::Running;
         let result = if up && self.nodes[n].pg.in_recovery {
-            TaskResult::Promised(promise)
+            TaskResult::CutOff(cut_off)
         } else {
             TaskResult::Failed("PostgreSQL does not answer".into())
         };
         self.fresh_sample(n);
-        self.task_done(n, Task::Promise, result, None);
+        self.task_done(n, Task::CutOff, result, None);
     }
 
     pub(super) fn withdraw(&mut self, n: usize, epoch: Epoch) {
-        self.begin(n, Task::Promise);
+        self.begin(n, Task::CutOff);
         if self.has(Mutation::WithdrawDiskFirst) {
-            self.nodes[n].disk.promised = None;
+            self.nodes[n].disk.cut_off_epoch = None;
         }
         let agent = self.agent(n);
         let view = agent.o.dcs.view.clone().unwrap_or_default();
@@ -86,10 +86,10 @@ impl World {
 
     pub fn withdraw_on_disk(&mut self, n: usize, epoch: Epoch) {
         let disk = &mut self.nodes[n].disk;
-        if disk.promised.is_some_and(|p| p <= epoch) {
-            disk.promised = None;
+        if disk.cut_off_epoch.is_some_and(|p| p <= epoch) {
+            disk.cut_off_epoch = None;
         }
         self.fresh_sample(n);
-        self.task_after(n, 5 * MS, Task::Promise, TaskResult::Done);
+        self.task_after(n, 5 * MS, Task::CutOff, TaskResult::Done);
     }
 }

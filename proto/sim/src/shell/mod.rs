@@ -36,7 +36,7 @@ use std::time::Duration;
 const COMMIT_LIMIT: Duration = Duration::from_secs(2);
 /// How long the agent waits for a reload to take effect, and for a standby's final WAL position after a disconnection.
 const RELOAD_LIMIT: T = 2 * SEC;
-const PROMISE_LIMIT: T = 10 * SEC;
+const CUT_OFF_LIMIT: T = 10 * SEC;
 /// More decisions in one second than this indicate a busy loop.
 const DECISIONS_MAX: u32 = 900;
 
@@ -113,7 +113,7 @@ impl World {
         if self.nodes[n].guard.as_ref().is_none_or(|g| !g.alive) {
             self.spawn_guard(n);
         }
-        let forgets = self.has(Mutation::PromiseForgotten);
+        let forgets = self.has(Mutation::CutOffForgotten);
         let node = &mut self.nodes[n];
         node.inc += 1;
         let now = node.clock.local(self.now);
@@ -122,7 +122,7 @@ impl World {
         let armed = guard.clock.armed();
         let holder = Holder::inherit(&mut o, guard.session(), armed, &guard.kept);
         if forgets {
-            node.disk.promised = None;
+            node.disk.cut_off_epoch = None;
         }
         o.remembered = node
             .disk
@@ -440,16 +440,16 @@ impl World {
     }
 
     pub fn conf_state(&mut self, n: usize, standby: bool, follow: &Upstream) -> AppliedConf {
-        let promised = self.nodes[n].disk.promised.is_some();
+        let is_cut_off = self.nodes[n].disk.cut_off_epoch.is_some();
         let agent = self.agent(n);
         let (order, settings) = (agent.wanted.as_ref(), &agent.s);
         let generation = settings.conf_generation;
         let conf = WantedConf::at_start(order, generation, &settings.cluster, standby);
         AppliedConf {
             generation: conf.generation,
-            upstream: follow.allowed(standby, promised),
+            upstream: follow.allowed(standby, is_cut_off),
             archive_off: standby
-                && (promised || agent.standing.as_ref().is_some_and(|s| s.archive_off)),
+                && (is_cut_off || agent.standing.as_ref().is_some_and(|s| s.archive_off)),
             sync_names: conf.sync_names().unwrap_or_default().to_owned(),
             as_primary: conf.as_primary,
         }
@@ -458,12 +458,12 @@ impl World {
     /// Whether the REST health check would route writers to this member.
     pub fn announced(&self, n: usize) -> bool {
         let now = self.local(n);
-        let ignores = self.has(Mutation::HoldBackIgnored);
+        let ignores = self.has(Mutation::UnreadyIgnored);
         self.answers_rest(n)
             && self.nodes[n].agent.as_ref().is_some_and(|a| {
                 a.standing.as_ref().is_some_and(|s| {
                     s.leader_until.is_some_and(|until| until > now)
-                        && (s.hold_back.is_none() || ignores)
+                        && (s.unready.is_none() || ignores)
                         && s.role == PgRole::Primary
                 }) && matches!(&a.o.postgres.sql, Sql::Sample(s) if !s.in_recovery)
             })

@@ -9,7 +9,7 @@ use super::COMMIT_LIMIT;
 use crate::trace::Tag;
 use proto::core::decision::{Action, OperatorRequest};
 use proto::core::judge::transactions;
-use proto::core::seen::{DataDir, Outcome, Task, TaskResult, TimePromised};
+use proto::core::seen::{DataDir, Outcome, StoredGrant, Task, TaskResult};
 use proto::dcs::txn::{Txn, TxnOutcome};
 use proto::ids::{Epoch, LeaseId};
 use proto::lease::holder::{self, Claim, Order};
@@ -29,7 +29,7 @@ impl World {
         if self.trace.told
             && !matches!(
                 action,
-                Action::Hold(_)
+                Action::Lease(_)
                     | Action::Slots(_)
                     | Action::Callback { .. }
                     | Action::Write {
@@ -46,15 +46,11 @@ impl World {
 
     pub(super) fn order(&mut self, n: usize, action: Action) {
         self.tell_order(n, &action);
-        if let Some(task) = action.task()
-            && self.agent(n).o.in_flight.contains(&task)
-        {
-            self.fail(format!("busy: n{n} orders {task:?} while it is under way"));
-        }
+        self.check_idle(n, &action);
         let few = self.rng.u64(5..40) * MS;
         match action {
             Action::Write { task, txn } => self.commit(n, task, txn),
-            Action::Hold(goal) => self.set_goal(n, goal),
+            Action::Lease(goal) => self.set_goal(n, goal),
             Action::Start(job) => {
                 let job = self.mistaken_promotion(n, job);
                 self.note_held_clients(n, &job);
@@ -82,8 +78,12 @@ impl World {
             }
             Action::AskPeers { peers, limit } => self.ask_peers(n, &peers, nanos(limit)),
             Action::AskLineage { leader, upstream } => self.ask_lineage(n, leader, &upstream),
-            Action::AskFailsafe { peers, hold, .. } => self.ask_failsafe(n, &peers, hold),
-            Action::Promise(epoch) => self.promise(n, epoch),
+            Action::AskFailsafe {
+                peers,
+                grant_length,
+                ..
+            } => self.ask_failsafe(n, &peers, grant_length),
+            Action::CutOff(epoch) => self.cut_off(n, epoch),
             Action::Withdraw(epoch) => self.withdraw(n, epoch),
             Action::ClearMark => {
                 self.begin(n, Task::ClearMark);
@@ -99,17 +99,25 @@ impl World {
             }),
             Action::EndReceiver(_) if self.has(Mutation::ReceiverHangs) => {}
             Action::EndReceiver(limit) => self.end_receiver(n, nanos(limit)),
-            Action::ForgetTimePromised { before } => self.write_down(n, |disk| {
-                if !matches!(disk.time_promised, TimePromised::At(at) if at > before) {
-                    disk.time_promised = TimePromised::Nothing;
+            Action::ForgetGrant { before } => self.write_down(n, |disk| {
+                if !matches!(disk.stored_grant, StoredGrant::At(at) if at > before) {
+                    disk.stored_grant = StoredGrant::Nothing;
                 }
             }),
             Action::ResumeReplay | Action::Callback { .. } | Action::Log { .. } => {}
-            Action::Answer { wish, .. } => self.wish_answered(n, &wish),
+            Action::Answer { request, .. } => self.request_answered(n, &request),
             Action::Exit { code, why } => {
                 self.tell(n, Tag::Order, || format!("agent ends: {code} {why}"));
                 self.started_anew(n);
             }
+        }
+    }
+
+    fn check_idle(&mut self, n: usize, action: &Action) {
+        if let Some(task) = action.task()
+            && self.agent(n).o.in_flight.contains(&task)
+        {
+            self.fail(format!("busy: n{n} orders {task:?} while it is under way"));
         }
     }
 
@@ -159,12 +167,12 @@ impl World {
         self.decide(n);
     }
 
-    fn wish_answered(&mut self, n: usize, wish: &OperatorRequest) {
-        let wishes = &mut self.agent(n).o.wishes;
-        match wish {
-            OperatorRequest::Restart(_) => wishes.restart = None,
-            OperatorRequest::ScheduledRestart => wishes.scheduled_restart = None,
-            OperatorRequest::Reinitialize(_) => wishes.reinitialize = None,
+    fn request_answered(&mut self, n: usize, request: &OperatorRequest) {
+        let requests = &mut self.agent(n).o.requests;
+        match request {
+            OperatorRequest::Restart(_) => requests.restart = None,
+            OperatorRequest::ScheduledRestart => requests.scheduled_restart = None,
+            OperatorRequest::Reinitialize(_) => requests.reinitialize = None,
         }
     }
 
@@ -185,7 +193,7 @@ impl World {
         let txn = self.mistaken(task, txn);
         let sent_at = self.local(n);
         let (record, orders) = self.agent(n).holder.sending(&txn, sent_at);
-        self.hold_as_ordered(n, orders);
+        self.lease_as_ordered(n, orders);
         let session = self.agent(n).keeper.session_id();
         let what = For::Commit(task, txn.clone(), session, record);
         let limit = self.patient(n, COMMIT_LIMIT);
@@ -230,17 +238,17 @@ impl World {
             let orders = agent
                 .holder
                 .written(&mut agent.o, &agent.s.me, claim, &result);
-            self.hold_as_ordered(n, orders);
+            self.lease_as_ordered(n, orders);
         }
-        if let TaskResult::Promised(promise) = &result {
-            let mut promise = promise.clone();
+        if let TaskResult::CutOff(cut_off) = &result {
+            let mut cut_off = cut_off.clone();
             if self.has(Mutation::LsnOrderOnly) {
-                promise.timeline = Timeline(1);
+                cut_off.timeline = Timeline(1);
             }
             let agent = self.agent(n);
             if let Some(view) = &agent.o.dcs.view {
-                let txn = transactions::promise(view, &agent.s, &promise);
-                return self.commit(n, Task::Promise, txn);
+                let txn = transactions::cut_off(view, &agent.s, &cut_off);
+                return self.commit(n, Task::CutOff, txn);
             }
         }
         let at = self.local(n);
@@ -250,7 +258,7 @@ impl World {
         self.decide(n);
     }
 
-    pub fn hold_as_ordered(&mut self, n: usize, orders: Vec<Order>) {
+    pub fn lease_as_ordered(&mut self, n: usize, orders: Vec<Order>) {
         for order in orders {
             match (order, self.nodes[n].guard.as_mut()) {
                 (Order::Keep(kept), Some(guard)) => guard.kept = kept,

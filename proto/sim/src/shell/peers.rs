@@ -6,8 +6,8 @@ use super::super::network::{Plane, Responder};
 use super::super::world::{Ev, ToAgent, World};
 use super::{Agent, Asking, api_url, conn_url, index_of};
 use proto::core::seen::{
-    FailsafeCaller, Host, Lineage, PeerAnswer, PeerStatus, RESPONSE_LIMIT, Sql, Task, TaskResult,
-    TimePromised, Upstream,
+    FailsafeCaller, Host, Lineage, PeerAnswer, PeerStatus, RESPONSE_LIMIT, Sql, StoredGrant, Task,
+    TaskResult, Upstream,
 };
 use proto::fence::Moment;
 use proto::ids::{MemberName, SystemId};
@@ -251,7 +251,7 @@ impl World {
         &mut self,
         n: usize,
         peers: &BTreeMap<MemberName, String>,
-        hold: Option<Duration>,
+        grant_length: Option<Duration>,
     ) {
         self.begin(n, Task::AskFailsafe);
         let inc = self.inc(n);
@@ -271,7 +271,7 @@ impl World {
                         inc,
                         ask,
                         to,
-                        hold,
+                        grant_length,
                     },
                 );
             }
@@ -285,10 +285,10 @@ impl World {
         (n, inc): (usize, u32),
         ask: u64,
         to: usize,
-        hold: Option<Duration>,
+        grant_length: Option<Duration>,
     ) {
         let accepted = match self.responder(n, to) {
-            Some(Responder::Member(m)) => self.grants(m, n, hold),
+            Some(Responder::Member(m)) => self.grants(m, n, grant_length),
             Some(Responder::Stranger) => true,
             None => return,
         };
@@ -298,7 +298,7 @@ impl World {
     }
 
     /// `POST /failsafe` from `caller` arrives at `n`.
-    fn grants(&mut self, n: usize, caller: usize, hold: Option<Duration>) -> bool {
+    fn grants(&mut self, n: usize, caller: usize, grant_length: Option<Duration>) -> bool {
         let (at, patroni) = (
             self.local(n),
             self.nodes[n].patroni || self.nodes[n].first_version,
@@ -311,7 +311,7 @@ impl World {
             api_url: api_url(&machine),
             slots: BTreeMap::new(),
             // Patroni's failsafe grants always last `ttl`.
-            hold: hold.filter(|_| !patroni),
+            grant_length: grant_length.filter(|_| !patroni),
         };
         let forgets = self.has(Mutation::FailsafeForgotten);
         let blind = self.has(Mutation::GrantWithoutStream);
@@ -327,8 +327,8 @@ impl World {
         if forgets {
             o.failsafe_caller = None;
         } else if store {
-            o.postgres.time_promised = TimePromised::At(at);
-            self.nodes[n].disk.time_promised = TimePromised::At(at);
+            o.postgres.stored_grant = StoredGrant::At(at);
+            self.nodes[n].disk.stored_grant = StoredGrant::At(at);
         }
         true
     }

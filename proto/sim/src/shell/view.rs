@@ -152,7 +152,7 @@ impl World {
         if !orders.is_empty() {
             self.cover("own-record-adopted");
         }
-        self.hold_as_ordered(n, orders);
+        self.lease_as_ordered(n, orders);
         self.dynamic_may_have_changed(n);
         self.decide(n);
     }

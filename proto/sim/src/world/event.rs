@@ -34,7 +34,7 @@ pub enum Ev {
         inc: u32,
         ask: u64,
         to: usize,
-        hold: Option<std::time::Duration>,
+        grant_length: Option<std::time::Duration>,
     },
     Pg {
         n: usize,

@@ -43,7 +43,7 @@ pub struct Terms {
     /// How long the primary remains the leader after sending the request.
     pub length: Duration,
     /// How long after the request no other member may lead. `None` means `ttl`, as in Patroni.
-    pub hold: Option<Duration>,
+    pub grant_length: Option<Duration>,
 }
 
 /// The durations for a failsafe request. If `/record` is the leader lock, they are its lease length
@@ -59,11 +59,11 @@ pub fn terms(o: &Observation, s: &Settings) -> Terms {
                 &s.cluster,
                 fencing::time(o, s),
             )),
-            hold: Some(Duration::from_millis(entry.record.wait_ms())),
+            grant_length: Some(Duration::from_millis(entry.record.wait_ms())),
         },
         _ => Terms {
             length: fencing::leads_for(s.cluster.timing.ttl(), fencing::time(o, s)),
-            hold: None,
+            grant_length: None,
         },
     }
 }

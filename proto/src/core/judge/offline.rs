@@ -38,7 +38,7 @@ pub fn lacks_upstream(postgres: &LocalPostgres) -> bool {
         .conf
         .as_ref()
         .is_some_and(|conf| !conf.upstream.streams())
-        && postgres.promised.is_none()
+        && postgres.cut_off_epoch.is_none()
         && matches!(&postgres.sql, Sql::Sample(sample) if sample.in_recovery)
 }
 

@@ -4,7 +4,7 @@ use crate::config::Settings;
 use crate::core::seen::Session;
 use crate::dcs::records::RECORD_VERSION;
 use crate::dcs::{
-    ClusterView, Compare, FailoverRecord, FencePromise, Key, LeaseRecord, Op, RecordEntry,
+    ClusterView, Compare, CutOffRecord, FailoverRecord, Key, LeaseRecord, Op, RecordEntry,
     RecordState, StatusRecord, SyncRecord, TimelineClaim, Txn,
 };
 use crate::ids::{Epoch, MemberName, Revision, SystemId};
@@ -19,7 +19,7 @@ pub struct Claimant<'a> {
     pub session: &'a str,
     /// The members that may take over.
     pub members: Vec<MemberName>,
-    /// The highest epoch (leadership number) that this member knows. The next epoch must exceed it
+    /// The highest epoch that this member knows. The next epoch must exceed it
     /// even if `/record` was deleted or etcd replaced (guarantee S4); the guardian refuses a lower
     /// one.
     pub highest: Epoch,
@@ -282,13 +282,13 @@ pub fn delete_sync(read: &SyncRecord, s: &Settings) -> Txn {
 /// Publishes our disconnection from the leader (a cut-off) after it is on disk and streaming has
 /// stopped (guarantee S19). The key must be unchanged, or a delayed attempt could restore the
 /// cut-off after its withdrawal, while we stream again.
-pub fn promise(view: &ClusterView, s: &Settings, promise: &FencePromise) -> Txn {
+pub fn cut_off(view: &ClusterView, s: &Settings, cut_off: &CutOffRecord) -> Txn {
     let key = Key::Fence(s.me.clone());
     let unchanged = match view.fences.get(&s.me) {
         Some(entry) => Compare::Unchanged(key.clone(), entry.modified),
         None => Compare::Absent(key.clone()),
     };
-    Txn::when(vec![unchanged], vec![Op::put(key, promise.to_value())])
+    Txn::when(vec![unchanged], vec![Op::put(key, cut_off.to_value())])
 }
 
 /// Withdraws our recorded disconnection from the leader (the cut-off) by overwriting it with one for epoch zero, so
@@ -298,7 +298,7 @@ pub fn promise(view: &ClusterView, s: &Settings, promise: &FencePromise) -> Txn 
 /// stay disconnected until we have seen the new leader. Otherwise we could stream from the old
 /// primary again and acknowledge commits that the new one lacks (guarantee S3).
 pub fn withdraw(view: &ClusterView, s: &Settings) -> Txn {
-    let nothing = FencePromise {
+    let nothing = CutOffRecord {
         v: RECORD_VERSION,
         epoch: Epoch(0),
         wal_epoch: Epoch(0),

@@ -306,7 +306,7 @@ reasons! {
     // Failover without waiting for the lease.
     /// The leader has not renewed its lease, and is dead or has been silent for `garden.patience`. With synchronous commits the standbys can replace it together.
     Suspect { leader: MemberName, silent: Duration, #[serde(default)] how: String } = "suspect", "leader {leader} has been silent for {silent} and {how}: disconnecting from it, so that a standby can be promoted";
-    /// More standbys must disconnect from the old leader and record that in etcd. Otherwise the failover waits until the lease has expired.
+    /// More standbys must disconnect from the old leader and record that in etcd. Otherwise the failover waits until the lease has expired, and in quorum mode until enough voters are back.
     WaitPromises { have: u32, need: u32 } = "wait-promises", "{have} of {need} required standbys have disconnected from the old leader";
     /// Enough standbys have cut off the old leader, which can no longer acknowledge commits. This member has the most WAL of them and takes over.
     FencedClaim { epoch: Epoch } = "fenced-claim", "enough standbys have disconnected from the old leader, and this member has the most WAL among them: taking over in epoch {epoch}";

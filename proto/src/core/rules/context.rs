@@ -33,7 +33,7 @@ pub struct Context<'a> {
     pub wake_at: MonoTime,
     pub probe_every: Duration,
     /// Why primary health checks must fail although the primary is running (guarantee S9).
-    pub hold_back: Option<String>,
+    pub unready: Option<String>,
     /// Whether the renewal thread should renew the leader lease, because we want to become or remain the leader.
     pub keep_leading: bool,
     /// See [`Standing::archive_off`](crate::core::decision::Standing::archive_off).
@@ -76,7 +76,7 @@ impl<'a> Context<'a> {
             actions: Vec::new(),
             wake_at,
             probe_every: Duration::from_secs(1),
-            hold_back: None,
+            unready: None,
             keep_leading,
             archive_off: false,
             unchallenged_until: None,
@@ -266,7 +266,7 @@ impl<'a> Context<'a> {
             !matches!(
                 outcome.result,
                 TaskResult::Done
-                    | TaskResult::Promised(_)
+                    | TaskResult::CutOff(_)
                     | TaskResult::Failsafe { .. }
                     | TaskResult::Txn(TxnOutcome::Committed(_))
             )

@@ -50,7 +50,7 @@ pub fn decide(o: &Observation, memory: &Memory, s: &Settings) -> (Decision, Memo
     let record = cx.view().and_then(|view| view.record.as_ref());
     let record = record.map(|entry| entry.modified);
     cx.memory.race.look(cx.lock == Lock::Free, record);
-    recovered::hold_back_while_recovering(&mut cx);
+    recovered::unready_while_recovering(&mut cx);
     promotion::watch(&mut cx);
     upstream::take_note(&mut cx);
     archive::take_note(&mut cx);
@@ -73,7 +73,7 @@ pub fn decide(o: &Observation, memory: &Memory, s: &Settings) -> (Decision, Memo
     housekeeping::forget_what_is_over(&mut cx);
     let goal = lease_goal::lease_goal(&mut cx);
     // Setting the leases to renew is cheap, so it is the first action of every decision.
-    cx.actions.insert(0, Action::Hold(goal.clone()));
+    cx.actions.insert(0, Action::Lease(goal.clone()));
     cx.memory.last_rule = Cow::Borrowed(reason.rule());
     let standing = published(&mut cx, goal);
     let decision = Decision {
@@ -93,7 +93,7 @@ fn published(cx: &mut Context, goal: LeaseGoal) -> Standing {
         leader_until: standing::leader_until(cx),
         lease_until: cx.tenure().map(|tenure| tenure.deadline),
         writable: standing::writable(cx),
-        hold_back: cx.hold_back.clone(),
+        unready: cx.unready.clone(),
         failsafe_active: standing::failsafe_active(cx),
         epoch: epochs::highest_epoch(cx),
         leaders_timeline: standing::leaders_timeline(cx),
@@ -125,7 +125,7 @@ fn judge(cx: &mut Context) -> Reason {
     if let Some(reason) = first_look(cx).or_else(|| fence::decide(cx)) {
         return reason;
     }
-    if cx.seen.wishes.shutdown {
+    if cx.seen.requests.shutdown {
         return shutdown::shutdown(cx);
     }
     if cx.memory.stepping_down.is_some() {
@@ -193,14 +193,14 @@ fn by_local_state(cx: &mut Context) -> Reason {
 }
 
 fn first_look(cx: &mut Context) -> Option<Reason> {
-    if cx.lock == Lock::Unknown(Unknown::NeverRead) && !cx.seen.wishes.shutdown {
+    if cx.lock == Lock::Unknown(Unknown::NeverRead) && !cx.seen.requests.shutdown {
         return Some(Reason::EtcdNeverRead);
     }
     if cx.lock == Lock::Unknown(Unknown::RecordGarbled) && !cx.alive() {
         return Some(Reason::RecordGarbled);
     }
     if cx.lock == Lock::Free
-        && !cx.seen.wishes.shutdown
+        && !cx.seen.requests.shutdown
         && let Some(view) = cx.view()
         && let Some(elsewhere) = lives_elsewhere(&cx.seen.dcs.old_store, view, &cx.settings.me)
     {
@@ -213,7 +213,7 @@ fn first_look(cx: &mut Context) -> Option<Reason> {
             },
         });
     }
-    if !cx.seen.guardian.alive && !cx.seen.wishes.shutdown {
+    if !cx.seen.guardian.alive && !cx.seen.requests.shutdown {
         // Without the guardian process, nothing would kill PostgreSQL when the lease expires. Stop
         // renewing the lease, so that another member can lead.
         cx.keep_leading = false;
@@ -354,7 +354,7 @@ fn not_answering(cx: &mut Context) -> Option<Reason> {
 fn blind(cx: &mut Context) -> Reason {
     if !cx.may_write() {
         // A standby can be restarted without etcd or a leader.
-        return requests::restart_wish(cx).unwrap_or(Reason::FollowingBlind);
+        return requests::requested_restart(cx).unwrap_or(Reason::FollowingBlind);
     }
     // If etcd was emptied, we remain the leader once the loss of its data is confirmed.
     match cx.seen.guardian.armed.filter(|_| !cx.paused()) {

@@ -23,7 +23,7 @@ const CLAIM_LIMIT: Duration = Duration::from_secs(5);
 /// hanging disk is treated differently, because it may recover.
 pub fn unreadable(cx: &mut Context, why: String) -> Reason {
     if let Lock::Other(leader) = cx.lock.clone()
-        && let Some(reason) = requests::reinit_wish(cx, &leader)
+        && let Some(reason) = requests::requested_reinit(cx, &leader)
     {
         return reason;
     }
@@ -36,7 +36,7 @@ pub fn unreadable(cx: &mut Context, why: String) -> Reason {
     if why == DISK_SILENT {
         return Reason::DataUnreadable { why };
     }
-    cx.hold_back = Some(format!("the data directory cannot be used: {why}"));
+    cx.unready = Some(format!("the data directory cannot be used: {why}"));
     Reason::DataUnreadable { why }
 }
 
@@ -153,7 +153,7 @@ fn clone_from_cluster(cx: &mut Context, leader: &MemberName) -> Reason {
         cx.wake_in(Duration::from_millis(500));
         return Reason::WaitLeader;
     }
-    if let Some(reason) = requests::reinit_wish(cx, leader) {
+    if let Some(reason) = requests::requested_reinit(cx, leader) {
         return reason;
     }
     if cx.too_early() {
@@ -189,7 +189,7 @@ pub fn unfinished(cx: &mut Context, why: String) -> Reason {
         return Reason::WaitRecopy { why };
     }
     if let Lock::Other(leader) = cx.lock.clone()
-        && let Some(reason) = requests::reinit_wish(cx, &leader)
+        && let Some(reason) = requests::requested_reinit(cx, &leader)
     {
         return reason;
     }

@@ -37,7 +37,7 @@ pub fn take_note(cx: &mut Context) {
         Job::Bootstrap => bootstrap(cx, finished),
         Job::Clone { .. } | Job::Reinitialize { .. } => copied(cx, finished),
         Job::StartPrimary { .. } | Job::StartStandby { .. } => started(cx, finished),
-        Job::Restart { wish, .. } => restarted(cx, finished, *wish),
+        Job::Restart { request, .. } => restarted(cx, finished, *request),
         Job::Stop { .. } => stopped(cx, finished),
         Job::Promote { .. } => promoted(cx, finished),
         Job::CopySlots { .. } => copied_slots(cx, finished),
@@ -106,10 +106,11 @@ fn give_claim_back(cx: &mut Context) {
 
 fn copied(cx: &mut Context, finished: &Finished) {
     if let Job::Reinitialize {
-        wish: Some(wish), ..
+        request: Some(request),
+        ..
     } = finished.job
     {
-        cx.memory.requests.copy_done = Some(wish);
+        cx.memory.requests.copy_done = Some(request);
     }
     match finished.end {
         JobEnd::Done | JobEnd::StillStarting => {
@@ -202,7 +203,7 @@ fn started(cx: &mut Context, finished: &Finished) {
     }
 }
 
-fn restarted(cx: &mut Context, finished: &Finished, wish: Option<u64>) {
+fn restarted(cx: &mut Context, finished: &Finished, request: Option<u64>) {
     let stopped = !matches!(finished.end, JobEnd::Failed(_)) || !cx.alive();
     if stopped && cx.memory.role == Some(PgRole::Primary) && cx.replicates_synchronously() {
         // Guarantee S9: commits that were waiting for a standby at the stop are visible after the
@@ -221,7 +222,7 @@ fn restarted(cx: &mut Context, finished: &Finished, wish: Option<u64>) {
         JobEnd::StillStarting => RequestOutcome::Failed(String::from("restart failed")),
         // PostgreSQL was not stopped, because it would have failed to start again.
         JobEnd::Failed(failure) if !stopped => {
-            if wish.is_none() {
+            if request.is_none() {
                 back_off(cx);
             }
             RequestOutcome::Refused(failure.to_string())
@@ -233,10 +234,10 @@ fn restarted(cx: &mut Context, finished: &Finished, wish: Option<u64>) {
             RequestOutcome::Failed(String::from("restart failed"))
         }
     };
-    if let Some(id) = wish {
+    if let Some(id) = request {
         cx.memory.requests.restart_done = Some(id);
         cx.push(Action::Answer {
-            wish: OperatorRequest::Restart(id),
+            request: OperatorRequest::Restart(id),
             outcome,
         });
     }

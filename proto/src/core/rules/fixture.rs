@@ -234,9 +234,9 @@ impl Fixture {
         orders
     }
 
-    pub(crate) fn hold_back(&self) -> (Option<String>, Memory) {
+    pub(crate) fn unready(&self) -> (Option<String>, Memory) {
         let (decision, memory) = self.decide();
-        (decision.standing.hold_back, memory)
+        (decision.standing.unready, memory)
     }
 }
 

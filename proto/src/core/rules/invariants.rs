@@ -128,7 +128,7 @@ impl Checked<'_> {
         let Some(view) = &self.o.dcs.view else {
             return false;
         };
-        let promised = (view.sync.standbys.len() as u64).saturating_sub(view.sync.quorum.into());
+        let guaranteed = (view.sync.standbys.len() as u64).saturating_sub(view.sync.quorum.into());
         let names = self
             .o
             .postgres
@@ -136,7 +136,7 @@ impl Checked<'_> {
             .as_ref()
             .and_then(|conf| parse_names(&conf.sync_names))
             .unwrap_or_default();
-        u64::from(names.count) >= promised
+        u64::from(names.count) >= guaranteed
     }
 
     fn releases(&self) -> bool {

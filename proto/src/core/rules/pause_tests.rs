@@ -50,7 +50,7 @@ fn a_restart_as_primary_is_cancelled_when_another_member_leads() {
             id: JobId(1),
             job: Job::Restart {
                 timeout: Duration::from_secs(300),
-                wish: Some(1),
+                request: Some(1),
                 follow: Upstream::None,
             },
             started: NOW,

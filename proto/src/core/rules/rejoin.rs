@@ -105,13 +105,14 @@ pub fn start_needs_another_source(cx: &mut Context, since: MonoTime) -> Option<R
     {
         return None;
     }
-    if let Some(promised) = postgres.promised {
+    if let Some(cut_off_epoch) = postgres.cut_off_epoch {
         // PostgreSQL starts without an upstream until its recorded disconnection from the old leader is withdrawn.
         let epoch = cx.view()?.record.as_ref()?.record.epoch;
-        let is_current =
-            cx.seen.dcs.confirmed && !outdated::is_outdated(cx) && promised.known() <= Some(epoch);
+        let is_current = cx.seen.dcs.confirmed
+            && !outdated::is_outdated(cx)
+            && cut_off_epoch.known() <= Some(epoch);
         let why = format!("PostgreSQL cannot finish starting without WAL from {leader}");
-        return is_current.then(|| withdraw::withdraw(cx, promised, why));
+        return is_current.then(|| withdraw::withdraw(cx, cut_off_epoch, why));
     }
     let leader = leader.to_string();
     let reason = Reason::ChangeUpstream { leader };

@@ -1,5 +1,5 @@
 //! An operator's requests to restart or reinitialize this member. They are carried out now or refused with the reason,
-//! so that none runs unexpectedly later. For scheduled restarts, see [`restart_wish`].
+//! so that none runs unexpectedly later. For scheduled restarts, see [`requested_restart`].
 
 use super::context::Context;
 use super::hold::Gate;
@@ -28,9 +28,9 @@ pub fn take_note(cx: &mut Context) {
         };
         Some(before.filter(|asked| asked.id == id).unwrap_or(new))
     };
-    let wishes = &cx.seen.wishes;
-    let restart = wishes.restart.as_ref().map(|wish| wish.id);
-    let copy = wishes.reinitialize.as_ref().map(|wish| wish.id);
+    let requests = &cx.seen.requests;
+    let restart = requests.restart.as_ref().map(|request| request.id);
+    let copy = requests.reinitialize.as_ref().map(|request| request.id);
     let restart = restart.filter(|id| cx.memory.requests.restart_done != Some(*id));
     let copy = copy.filter(|id| cx.memory.requests.copy_done != Some(*id));
     cx.memory.requests.restart = since(cx.memory.requests.restart, restart);
@@ -50,11 +50,11 @@ pub fn of_a_silent_server(cx: &mut Context) -> Option<Reason> {
     if cx.may_write() && !leads {
         return None;
     }
-    if let Some(reason) = restart_wish(cx) {
+    if let Some(reason) = requested_restart(cx) {
         return Some(reason);
     }
     match cx.lock.clone() {
-        Lock::Other(leader) => reinit_wish(cx, &leader),
+        Lock::Other(leader) => requested_reinit(cx, &leader),
         _ => None,
     }
 }
@@ -94,14 +94,32 @@ pub fn refuse_what_waits(cx: &mut Context, reason: &Reason) {
         matches!(
             action,
             Action::Start(
-                Job::Restart { wish: Some(_), .. } | Job::Reinitialize { wish: Some(_), .. }
+                Job::Restart {
+                    request: Some(_),
+                    ..
+                } | Job::Reinitialize {
+                    request: Some(_),
+                    ..
+                }
             )
         )
     });
     let running = cx.seen.job.as_ref().map(|running| &running.job);
-    let restarts = matches!(running, Some(Job::Restart { wish: Some(_), .. }));
+    let restarts = matches!(
+        running,
+        Some(Job::Restart {
+            request: Some(_),
+            ..
+        })
+    );
     let restarts = restarts || is_preparing(cx);
-    let copies = matches!(running, Some(Job::Reinitialize { wish: Some(_), .. }));
+    let copies = matches!(
+        running,
+        Some(Job::Reinitialize {
+            request: Some(_),
+            ..
+        })
+    );
     let restart = cx
         .memory
         .requests
@@ -112,23 +130,23 @@ pub fn refuse_what_waits(cx: &mut Context, reason: &Reason) {
         restart.map(|asked| (OperatorRequest::Restart(asked.id), asked)),
         copy.map(|asked| (OperatorRequest::Reinitialize(asked.id), asked)),
     ];
-    for (wish, asked) in waiting.into_iter().flatten().filter(|_| !begun) {
+    for (request, asked) in waiting.into_iter().flatten().filter(|_| !begun) {
         if cx.seen.now.since(asked.since) < PATIENCE {
             cx.wake(asked.since + PATIENCE);
             continue;
         }
-        let what = match wish {
+        let what = match request {
             OperatorRequest::Reinitialize(_) => "reinitialize",
             OperatorRequest::Restart(_) | OperatorRequest::ScheduledRestart => "restart",
         };
         let why = format!("{what} is not possible now: {reason}");
         cx.log(LogLevel::Warning, why.clone());
-        done(cx, wish, RequestOutcome::Refused(why));
+        done(cx, request, RequestOutcome::Refused(why));
     }
 }
 
-fn done(cx: &mut Context, wish: OperatorRequest, outcome: RequestOutcome) {
-    match wish {
+fn done(cx: &mut Context, request: OperatorRequest, outcome: RequestOutcome) {
+    match request {
         OperatorRequest::Restart(id) => {
             cx.memory.requests.restart_done = Some(id);
             cx.memory.requests.restart = None;
@@ -139,7 +157,7 @@ fn done(cx: &mut Context, wish: OperatorRequest, outcome: RequestOutcome) {
         }
         OperatorRequest::ScheduledRestart => {}
     }
-    cx.push(Action::Answer { wish, outcome });
+    cx.push(Action::Answer { request, outcome });
 }
 
 /// A restart that is being prepared counts as begun, however long its checkpoints take.
@@ -165,29 +183,29 @@ fn prepared(cx: &mut Context, now: bool) -> Option<Result<(), String>> {
 }
 
 /// Carries out the restart that is asked for or due, if there is one.
-pub fn restart_wish(cx: &mut Context) -> Option<Reason> {
+pub fn requested_restart(cx: &mut Context) -> Option<Reason> {
     let requested =
-        cx.memory.requests.restart.is_some() || cx.seen.wishes.scheduled_restart.is_some();
+        cx.memory.requests.restart.is_some() || cx.seen.requests.scheduled_restart.is_some();
     if requested && !configure::before_restart(cx) {
         return None;
     }
-    let wish = match cx.seen.wishes.restart.clone() {
-        Some(wish) if cx.memory.requests.restart_done == Some(wish.id) => return None,
+    let request = match cx.seen.requests.restart.clone() {
+        Some(request) if cx.memory.requests.restart_done == Some(request.id) => return None,
         Some(_) if is_late(cx, cx.memory.requests.restart) && !is_preparing(cx) => return None,
-        Some(wish) => {
-            if let Err(why) = prepared(cx, wish.now)? {
+        Some(request) => {
+            if let Err(why) = prepared(cx, request.now)? {
                 done(
                     cx,
-                    OperatorRequest::Restart(wish.id),
+                    OperatorRequest::Restart(request.id),
                     RequestOutcome::Refused(why),
                 );
                 return None;
             }
-            (wish.timeout, Some(wish.id))
+            (request.timeout, Some(request.id))
         }
         None => (scheduled_restart(cx)?, None),
     };
-    let (timeout, id) = wish;
+    let (timeout, id) = request;
     let timeout = timeout.map_or(
         cx.settings.cluster.primary_start_timeout,
         Duration::from_secs,
@@ -199,7 +217,7 @@ pub fn restart_wish(cx: &mut Context) -> Option<Reason> {
 /// Returns `Some` with the timeout if a scheduled restart is due and its conditions hold. The restart is dropped if it
 /// is too late, or if PostgreSQL was restarted meanwhile. It never runs during a pause.
 fn scheduled_restart(cx: &mut Context) -> Option<Option<u64>> {
-    let restart = cx.seen.wishes.scheduled_restart.clone()?;
+    let restart = cx.seen.requests.scheduled_restart.clone()?;
     if cx.paused() {
         return None;
     }
@@ -235,25 +253,25 @@ fn scheduled_restart(cx: &mut Context) -> Option<Option<u64>> {
     };
     let now = outcome == RequestOutcome::Started;
     cx.push(Action::Answer {
-        wish: OperatorRequest::ScheduledRestart,
+        request: OperatorRequest::ScheduledRestart,
         outcome,
     });
     now.then_some(restart.timeout)
 }
 
-pub fn reinit_wish(cx: &mut Context, leader: &MemberName) -> Option<Reason> {
-    let wish = cx.seen.wishes.reinitialize.clone()?;
-    if cx.memory.requests.copy_done == Some(wish.id) || is_late(cx, cx.memory.requests.copy) {
+pub fn requested_reinit(cx: &mut Context, leader: &MemberName) -> Option<Reason> {
+    let request = cx.seen.requests.reinitialize.clone()?;
+    if cx.memory.requests.copy_done == Some(request.id) || is_late(cx, cx.memory.requests.copy) {
         return None;
     }
     let leading = cx.upstream_of(leader)?;
     let follow = upstream::target(cx, leader);
     // The leader must be the source or the upstream, so that the job can verify that ours is not the last copy of the
     // data.
-    let any = !wish.from_leader && follow == leading;
+    let any = !request.from_leader && follow == leading;
     let offered = upstream::offers_copy(cx, leader).filter(|_| any);
     let source = offered.and_then(|name| cx.upstream_of(&name));
     let source = source.unwrap_or(leading);
-    upstream::reinitialize(cx, source, leader, wish.from_leader, Some(wish.id));
+    upstream::reinitialize(cx, source, leader, request.from_leader, Some(request.id));
     Some(Reason::Reinitialize)
 }

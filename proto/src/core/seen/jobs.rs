@@ -34,8 +34,8 @@ pub enum Upstream {
 impl Upstream {
     /// The upstream that may actually be configured. A recorded disconnection from the leader
     /// (`promised`) forbids streaming until it is withdrawn (guarantee S19).
-    pub fn allowed(&self, standby: bool, promised: bool) -> Self {
-        match standby && !promised {
+    pub fn allowed(&self, standby: bool, cut_off_epoch: bool) -> Self {
+        match standby && !cut_off_epoch {
             true => self.clone(),
             false => Self::None,
         }
@@ -92,7 +92,8 @@ pub enum Job {
         /// Use only `pg_basebackup`, no other replica method.
         basebackup_only: bool,
         /// The id of the operator's request, if there is one.
-        wish: Option<u64>,
+        #[serde(rename = "wish")]
+        request: Option<u64>,
     },
     /// Start without signal files: crash recovery on the same timeline. The guardian process must
     /// already have a deadline for killing PostgreSQL.
@@ -131,7 +132,8 @@ pub enum Job {
         /// The time limit for the start.
         timeout: Duration,
         /// The id of the operator's request, if there is one.
-        wish: Option<u64>,
+        #[serde(rename = "wish")]
+        request: Option<u64>,
         /// The upstream from which the standby streams.
         follow: Upstream,
     },

@@ -5,7 +5,7 @@
 
 use super::{Finished, Health, Job, LocalPostgres, OperatorRequests, PeerAnswer, Phase};
 use crate::dcs::txn::TxnOutcome;
-use crate::dcs::{ClusterView, FencePromise};
+use crate::dcs::{ClusterView, CutOffRecord};
 use crate::ids::{Epoch, JobId, LeaseId, MemberName, Revision, SystemId};
 use crate::time::{MonoTime, WallTime};
 use crate::wal::{Lsn, Timeline, TimelineHistory};
@@ -47,7 +47,8 @@ pub struct Observation {
     /// The system identifier and timeline history last read from the leader's PostgreSQL.
     pub lineage: Option<Lineage>,
     /// What operators asked this member for.
-    pub wishes: OperatorRequests,
+    #[serde(rename = "wishes")]
+    pub requests: OperatorRequests,
     /// The last leader from which this member agreed not to take over during an etcd outage (a
     /// failsafe grant).
     pub failsafe_caller: Option<FailsafeCaller>,
@@ -239,7 +240,7 @@ pub enum Task {
     Challenge,
     /// Recording a disconnection from the leader: on disk, then in `/fence/<me>`. Journals call it `Fence`.
     #[serde(rename = "Fence")]
-    Promise,
+    CutOff,
     /// Rewriting the PostgreSQL configuration and reloading.
     Configure,
     /// Creating, advancing and dropping slots.
@@ -283,7 +284,8 @@ pub enum TaskResult {
     /// The remote server refused the login: a wrong password, no entry in `pg_hba.conf`, or a certificate problem.
     Refused(String),
     /// The standby has stopped streaming at this position, and has recorded the disconnection on disk.
-    Promised(FencePromise),
+    #[serde(rename = "Promised")]
+    CutOff(CutOffRecord),
     /// What the poolers responded.
     Poolers(super::PoolerReport),
     /// The result of a round of failsafe requests.
@@ -336,12 +338,13 @@ pub struct FailsafeCaller {
     pub slots: BTreeMap<String, u64>,
     /// For how long the granting member must not take over; `None` means `ttl`.
     #[serde(default)]
-    pub hold: Option<Duration>,
+    #[serde(rename = "hold")]
+    pub grant_length: Option<Duration>,
 }
 
 impl FailsafeCaller {
     /// When the failsafe grant expires.
     pub fn until(&self, ttl: Duration) -> MonoTime {
-        self.at + self.hold.unwrap_or(ttl)
+        self.at + self.grant_length.unwrap_or(ttl)
     }
 }

@@ -323,15 +323,17 @@ pub struct LocalPostgres {
     pub history: Option<(TimelineHistory, String)>,
     /// Stored on disk: this standby must not stream from the leader of this or an earlier epoch
     /// (guarantee S19).
-    pub promised: Option<Epoch>,
-    /// The epoch (leadership number) of the leader that wrote the newest received WAL, stored on disk.
+    #[serde(rename = "promised")]
+    pub cut_off_epoch: Option<Epoch>,
+    /// The epoch of the leader that wrote the newest received WAL, stored on disk.
     pub wal_epoch: Epoch,
-    /// The last epoch (leadership number) in which this server was the primary, stored on disk.
+    /// The last epoch in which this server was the primary, stored on disk.
     #[serde(default)]
     pub led: Option<Led>,
     /// This member's last agreement not to take over (a failsafe grant), stored on disk.
     #[serde(default)]
-    pub time_promised: TimePromised,
+    #[serde(rename = "time_promised")]
+    pub stored_grant: StoredGrant,
     /// A job has found commits that the leader lacks, and the operator has yet to allow that they are discarded.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_approval: bool,
@@ -365,7 +367,7 @@ pub struct Health {
 /// This member's last agreement not to take over (a failsafe grant), as stored on disk (guarantee
 /// S20).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum TimePromised {
+pub enum StoredGrant {
     /// Nothing is stored, or the grant predates the last reboot, so its age is unknown.
     #[default]
     Unknown,

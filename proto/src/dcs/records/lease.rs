@@ -95,7 +95,7 @@ pub struct RecordEntry {
     pub modified: Revision,
 }
 
-/// The format version of [`LeaseRecord`] and [`FencePromise`] that this version writes and
+/// The format version of [`LeaseRecord`] and [`CutOffRecord`] that this version writes and
 /// understands.
 pub const RECORD_VERSION: u32 = 1;
 
@@ -161,7 +161,7 @@ impl LeaseRecord {
 /// stopped streaming from the leader with the leadership number `epoch`, and has recorded that
 /// decision on disk. Its WAL position is therefore final.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FencePromise {
+pub struct CutOffRecord {
     /// The format version.
     pub v: u32,
     /// The leadership number of the primary whose commits this standby no longer acknowledges.
@@ -178,11 +178,12 @@ pub struct FencePromise {
     pub backlog: u64,
 }
 
-/// A standby's `/fence/<member>` key ([`FencePromise`]) with its etcd metadata.
+/// A standby's `/fence/<member>` key ([`CutOffRecord`]) with its etcd metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FenceEntry {
     /// The value.
-    pub promise: FencePromise,
+    #[serde(rename = "promise")]
+    pub cut_off: CutOffRecord,
     /// The key's revision. The transaction that takes the leader lock requires it to be unchanged.
     pub modified: Revision,
 }
@@ -190,19 +191,19 @@ pub struct FenceEntry {
 impl FenceEntry {
     /// Reads a value.
     pub fn parse(value: &str, modified: Revision) -> Result<Self, String> {
-        let promise: FencePromise =
+        let cut_off: CutOffRecord =
             serde_json::from_str(value).map_err(|err| problem("expected a fence promise", err))?;
-        if promise.v != RECORD_VERSION {
+        if cut_off.v != RECORD_VERSION {
             return Err(format!(
                 "form {} of the fence promise is not known here",
-                promise.v
+                cut_off.v
             ));
         }
-        Ok(Self { promise, modified })
+        Ok(Self { cut_off, modified })
     }
 }
 
-impl FencePromise {
+impl CutOffRecord {
     /// The value to write.
     pub fn to_value(&self) -> String {
         json!(self).to_string()

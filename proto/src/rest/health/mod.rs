@@ -212,7 +212,7 @@ impl Member {
         };
         // S9: after a crash, keep clients away until a quorum of standbys has the recovered WAL.
         // Otherwise clients could read or build on commits that a failover would lose.
-        let open = published.hold_back.is_none();
+        let open = published.unready.is_none();
         Self {
             leader: leader && open,
             primary: primary && open,
@@ -313,7 +313,7 @@ pub fn alive(published: &Published, now: MonoTime) -> bool {
 pub fn ready(published: &Published, query: &Query, now: MonoTime) -> bool {
     let leads = published.writable || published.settings.cluster.standby_cluster.is_some();
     if leads && published.holds_lock(now) {
-        return published.hold_back.is_none();
+        return published.unready.is_none();
     }
     let Some(sample) = sample(published).filter(|_| published.state == PgState::Running) else {
         return false;

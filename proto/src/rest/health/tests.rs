@@ -145,7 +145,7 @@ fn the_primary_check_passes_only_on_a_writable_leader() {
 #[test]
 fn a_leader_that_is_held_back_takes_no_clients() {
     let published = Published {
-        hold_back: Some("no quorum".into()),
+        unready: Some("no quorum".into()),
         ..leader()
     };
     for path in [

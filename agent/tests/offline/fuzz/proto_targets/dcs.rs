@@ -288,7 +288,7 @@ pub fn fence(input: &[u8]) -> Seen {
     else {
         return Seen::Refused;
     };
-    let written = entry.promise.to_value();
+    let written = entry.cut_off.to_value();
     fits(&written, input);
     assert_eq!(FenceEntry::parse(&written, AT), Ok(entry));
     Seen::Accepted

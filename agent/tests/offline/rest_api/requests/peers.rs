@@ -27,14 +27,14 @@ async fn failsafe_is_accepted_with_our_position() {
         conn_url: "postgres://b/".into(),
         api_url: "http://b/".into(),
         slots: BTreeMap::from([("gd_a".into(), 5)]),
-        hold: Some(Duration::from_millis(8_600)),
+        grant_length: Some(Duration::from_millis(8_600)),
     };
     let asking = {
         let (peers, all, message) = (peers.clone(), all.clone(), message.clone());
         tokio::spawn(async move { peers.failsafe(&garden(), &all, &message).await })
     };
     let seen = as_loop(&mut server, 200, "Accepted").await;
-    let told = ["gd-b", "gd_a", "hold: Some(8.6s)"];
+    let told = ["gd-b", "gd_a", "grant_length: Some(8.6s)"];
     assert!(told.iter().all(|text| seen.contains(text)), "{seen}");
     let verdict = asking.await.expect("no panic");
     assert!(verdict.accepted, "{verdict:?}");
@@ -221,7 +221,7 @@ fn request_of_the_leader() -> FailsafeMessage {
         conn_url: "postgres://b/".into(),
         api_url: "http://b/".into(),
         slots: BTreeMap::new(),
-        hold: None,
+        grant_length: None,
     }
 }
 

@@ -52,14 +52,14 @@ fn at_node(model: &Challenge, state: &mut State, action: Act) {
             *asked = asked.map(|(age, yes)| (age, yes | 1 << peer));
         }
         Act::Agree(n, peer) => {
-            let long = state.node(n).released && !model.is(Mutation::ShortPromise);
+            let long = state.node(n).released && !model.is(Mutation::ShortGrant);
             let node = state.node(peer);
             if node.hold.is_some() || node.writable {
                 state.node(n).asked = None;
                 return;
             }
             let time = if long { model.still } else { model.waits() };
-            node.promised = node.promised.max(time);
+            node.granted = node.granted.max(time);
             let asked = &mut state.node(n).asked;
             *asked = asked.map(|(age, yes)| (age, yes | 1 << peer));
         }
@@ -68,12 +68,12 @@ fn at_node(model: &Challenge, state: &mut State, action: Act) {
             let Some((age, _)) = node.asked.take() else {
                 return;
             };
-            let age =
-                if model.is(Mutation::PromiseFromAnswer) || model.is(Mutation::VouchFromAnswer) {
-                    0
-                } else {
-                    age
-                };
+            let age = if model.is(Mutation::GrantFromAnswer) || model.is(Mutation::VouchFromAnswer)
+            {
+                0
+            } else {
+                age
+            };
             let time = if node.released {
                 model.reach()
             } else {
@@ -117,7 +117,7 @@ fn pass(model: &Challenge, state: &mut State, by: impl Fn(u8) -> u8) {
                     .max(model.stands(Form::Challenged)),
             )
         });
-        node.promised = node.promised.saturating_sub(by);
+        node.granted = node.granted.saturating_sub(by);
         node.asked = node.asked.map(|(age, yes)| (older(age), yes));
     }
 }
@@ -308,8 +308,8 @@ fn restart(model: &Challenge, state: &mut State, n: u8, released: bool) {
         node.stood = None;
     }
     // Only a failsafe grant to a leader of the released version is stored on disk.
-    if !model.beside() || model.is(Mutation::PromiseForgottenAtRestart) {
-        node.promised = 0;
+    if !model.beside() || model.is(Mutation::GrantForgottenAtRestart) {
+        node.granted = 0;
     }
     if model.is(Mutation::ReleaseNotForgotten) && node.left > 0 {
         node.kept = true;
@@ -371,7 +371,7 @@ pub fn settle(model: &Challenge, state: &mut State) {
         }
         if epoch > 1 && owner != n {
             // The model has no second takeover.
-            (node.stood, node.promised) = (None, 0);
+            (node.stood, node.granted) = (None, 0);
         }
     }
 }

@@ -78,7 +78,7 @@ pub struct Challenge {
     /// How often an agent is restarted, by either version if there are both.
     pub restarts: u8,
     /// Whether a leader may request failsafe grants.
-    pub promises: bool,
+    pub grants: bool,
     /// For how long after a check in etcd the leader may extend its lease through the other members' confirmations
     /// alone.
     pub vouched: u8,
@@ -98,7 +98,7 @@ impl Challenge {
             slips: 2,
             released: 0,
             restarts: 0,
-            promises: false,
+            grants: false,
             vouched: 0,
             newcomer: false,
             mutation: None,
@@ -136,16 +136,16 @@ impl Challenge {
     }
 
     /// A leader without etcd continues while all members give failsafe grants. The third member only gives grants.
-    pub fn promised() -> Self {
+    pub fn granted() -> Self {
         Self {
             nodes: 3,
-            promises: true,
+            grants: true,
             ..Self::faulty()
         }
     }
 
     /// Failsafe mode with a leader of the released version, which requests longer grants and may be upgraded.
-    pub fn promised_beside() -> Self {
+    pub fn granted_beside() -> Self {
         Self {
             nodes: 2,
             lease: 1,
@@ -153,7 +153,7 @@ impl Challenge {
             still: 5,
             released: 1,
             restarts: 1,
-            ..Self::promised()
+            ..Self::granted()
         }
     }
 
@@ -302,7 +302,7 @@ pub struct Node {
     /// For how long the member has seen the lease record unchanged.
     stood: Option<u8>,
     /// The remaining ticks of the member's failsafe grant, during which it does not take over.
-    promised: u8,
+    granted: u8,
     /// A request to all other members: its age, and which members have agreed.
     asked: Option<(u8, u8)>,
     /// The member has seen a later revision than the last one that the leader wrote.
@@ -373,7 +373,7 @@ fn beginning(model: &Challenge) -> State {
         way: Way::Idle,
         stray: None,
         stood: (model.still > 0).then_some(0),
-        promised: 0,
+        granted: 0,
         asked: None,
         ahead: false,
     };
@@ -456,7 +456,7 @@ impl Model for Challenge {
                 |_, s: &State| s.seen == Seen::StoodStill && leads(&s.nodes[1]),
             ));
         }
-        if self.promises || self.vouched > 0 {
+        if self.grants || self.vouched > 0 {
             properties.push(Property::sometimes(
                 "a leader goes on by the word of the others",
                 |_, s: &State| s.seen == Seen::Agreed && s.nodes[0].writable,

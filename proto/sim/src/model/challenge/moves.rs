@@ -39,8 +39,8 @@ pub fn offer(model: &Challenge, state: &State, n: u8, actions: &mut Vec<Act>) {
             actions.push(Act::Restart(n, !node.released));
         }
     }
-    if model.promises {
-        promises(model, state, n, actions);
+    if model.grants {
+        grants(model, state, n, actions);
     }
     if model.vouched > 0 && n == 0 {
         vouching(model, state, actions);
@@ -87,7 +87,7 @@ fn asks(model: &Challenge, state: &State, n: u8) -> Vec<Ask> {
 /// Whether this member may take over the lease record.
 fn may_claim(model: &Challenge, state: &State, n: u8) -> bool {
     let node = &state.nodes[usize::from(n)];
-    if node.promised > 0 && !model.is(Mutation::PromiseForgotten) {
+    if node.granted > 0 && !model.is(Mutation::GrantForgotten) {
         return false;
     }
     let stood = node
@@ -97,7 +97,7 @@ fn may_claim(model: &Challenge, state: &State, n: u8) -> bool {
 }
 
 /// The actions of failsafe mode: the leader's request for grants, and the responses.
-fn promises(model: &Challenge, state: &State, n: u8, actions: &mut Vec<Act>) {
+fn grants(model: &Challenge, state: &State, n: u8, actions: &mut Vec<Act>) {
     let node = &state.nodes[usize::from(n)];
     let leads = node.writable && node.hold.is_some() && node.left > 0;
     let Some((_, yes)) = node.asked.filter(|_| leads) else {

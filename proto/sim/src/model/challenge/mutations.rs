@@ -19,11 +19,11 @@ pub enum Mutation {
     CheckOfVisible,
     RestartedCheck,
     ReleaseNotForgotten,
-    PromiseForgotten,
-    PromiseForgottenAtRestart,
+    GrantForgotten,
+    GrantForgottenAtRestart,
     SightOutlivesRestart,
-    PromiseFromAnswer,
-    ShortPromise,
+    GrantFromAnswer,
+    ShortGrant,
     MajorityIsEnough,
     VouchesAfterChallenge,
     VouchFromAnswer,
@@ -89,12 +89,9 @@ pub const MUTATIONS: &[(Mutation, &str)] = &[
         Mutation::ReleaseNotForgotten,
         "a restarted agent goes on in an epoch whose release was sent",
     ),
+    (Mutation::GrantForgotten, "who has promised time takes over"),
     (
-        Mutation::PromiseForgotten,
-        "who has promised time takes over",
-    ),
-    (
-        Mutation::PromiseForgottenAtRestart,
+        Mutation::GrantForgottenAtRestart,
         "a restarted agent has forgotten what was promised",
     ),
     (
@@ -102,11 +99,11 @@ pub const MUTATIONS: &[(Mutation, &str)] = &[
         "a restarted agent counts for how long the one before has seen the record stand",
     ),
     (
-        Mutation::PromiseFromAnswer,
+        Mutation::GrantFromAnswer,
         "the promised time counts from the last answer",
     ),
     (
-        Mutation::ShortPromise,
+        Mutation::ShortGrant,
         "a released leader is promised W, and goes on for ttl",
     ),
     (
@@ -144,11 +141,11 @@ impl Mutation {
             | Self::ChecksForEver
             | Self::CheckOfVisible
             | Self::RestartedCheck => Challenge::mixed(),
-            Self::PromiseForgotten
+            Self::GrantForgotten
             | Self::SightOutlivesRestart
-            | Self::PromiseFromAnswer
-            | Self::MajorityIsEnough => Challenge::promised(),
-            Self::PromiseForgottenAtRestart | Self::ShortPromise => Challenge::promised_beside(),
+            | Self::GrantFromAnswer
+            | Self::MajorityIsEnough => Challenge::granted(),
+            Self::GrantForgottenAtRestart | Self::ShortGrant => Challenge::granted_beside(),
             Self::VouchesAfterChallenge | Self::VouchFromAnswer | Self::VouchingRevives => {
                 Challenge::vouching()
             }

@@ -10,7 +10,7 @@ pub use sent::{Is, Sent};
 
 use proto::config::{ClusterConfig, Settings, Tags};
 use proto::dcs::{
-    ClusterView, Compare, Entry, FenceEntry, FencePromise, HistoryLine, HistoryRecord, Key,
+    ClusterView, Compare, CutOffRecord, Entry, FenceEntry, HistoryLine, HistoryRecord, Key,
     LeaseRecord, LeaseRef, Op, RECORD_VERSION, RecordEntry, RecordState, Snapshot, SyncRecord, Txn,
 };
 use proto::ids::{Epoch, LeaseId, MemberName, Revision};
@@ -223,7 +223,7 @@ pub struct SyncKey {
 
 /// `/fence/<member>`, in which a standby announces that it has disconnected from the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Promise {
+pub struct CutOff {
     pub epoch: u8,
     pub wal_epoch: u8,
     pub timeline: u8,
@@ -242,7 +242,7 @@ pub enum Val {
     Name(u8),
     Record(Rec),
     Sync(SyncKey),
-    Promise(Promise),
+    CutOff(CutOff),
     History(Claimed),
 }
 
@@ -261,7 +261,7 @@ impl Val {
                     .collect();
                 SyncRecord::value(&name(key.leader), &standbys, key.quorum.into())
             }
-            Self::Promise(p) => FencePromise {
+            Self::CutOff(p) => CutOffRecord {
                 v: RECORD_VERSION,
                 epoch: Epoch(p.epoch.into()),
                 wal_epoch: Epoch(p.wal_epoch.into()),
@@ -301,12 +301,12 @@ impl Val {
                 })
             }
             At::Fence(_) => {
-                let promise = FenceEntry::parse(text, Revision(1)).unwrap().promise;
-                Self::Promise(Promise {
-                    epoch: small(promise.epoch.0),
-                    wal_epoch: small(promise.wal_epoch.0),
-                    timeline: small(promise.timeline.0.into()),
-                    lsn: small(promise.lsn.0),
+                let cut_off = FenceEntry::parse(text, Revision(1)).unwrap().cut_off;
+                Self::CutOff(CutOff {
+                    epoch: small(cut_off.epoch.0),
+                    wal_epoch: small(cut_off.wal_epoch.0),
+                    timeline: small(cut_off.timeline.0.into()),
+                    lsn: small(cut_off.lsn.0),
                 })
             }
             At::History => {
@@ -358,9 +358,9 @@ impl Store {
         }
     }
 
-    pub fn promise(&self, n: u8) -> Option<Promise> {
+    pub fn cut_off(&self, n: u8) -> Option<CutOff> {
         match self.get(At::Fence(n)) {
-            Some(Val::Promise(promise)) => Some(promise),
+            Some(Val::CutOff(cut_off)) => Some(cut_off),
             _ => None,
         }
     }

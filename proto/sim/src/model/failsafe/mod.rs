@@ -27,7 +27,7 @@ use stateright::{Model, Property};
 pub enum Mutation {
     MajorityIsEnough,
     FromTheAnswer,
-    PromiseForgotten,
+    GrantForgotten,
     RestartForgets,
     AnybodyStands,
     SightOutlivesRestart,
@@ -43,7 +43,7 @@ pub const MUTATIONS: &[(Mutation, &str)] = &[
         "the promised time counts from the last answer",
     ),
     (
-        Mutation::PromiseForgotten,
+        Mutation::GrantForgotten,
         "who has promised stands once etcd is back",
     ),
     (
@@ -163,7 +163,7 @@ pub struct Node {
     /// The epoch of the lease record that the member holds, and the age of its last renewal.
     hold: Option<(u8, u8)>,
     /// Age of the member's last failsafe grant.
-    promised: Option<u8>,
+    granted: Option<u8>,
     /// Age of the agent.
     began: u8,
     /// Age of the last failsafe request that all members have granted. The deadline counts from that request.
@@ -228,7 +228,7 @@ fn beginning(model: &Failsafe) -> State {
         seen: 0,
         session: 0,
         hold: (n == 0 && model.native).then_some((1, 0)),
-        promised: None,
+        granted: None,
         began: TTL,
         agreed: None,
         asked: None,

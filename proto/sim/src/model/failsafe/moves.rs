@@ -84,8 +84,8 @@ pub fn carry_out(model: &Failsafe, state: &mut State, action: Act) {
         }
         Act::Ask(n) => state.nodes[usize::from(n)].asked = Some((0, 0)),
         Act::Answer(n, peer) => {
-            if rules::promises(model, state, peer, n) {
-                state.nodes[usize::from(peer)].promised = Some(0);
+            if rules::grants(model, state, peer, n) {
+                state.nodes[usize::from(peer)].granted = Some(0);
                 let asked = &mut state.nodes[usize::from(n)].asked;
                 *asked = asked.map(|(age, yes)| (age, yes | 1 << peer));
             } else {
@@ -109,7 +109,7 @@ pub fn carry_out(model: &Failsafe, state: &mut State, action: Act) {
         Act::Restart(n) => {
             state.restarts -= 1;
             let node = &mut state.nodes[usize::from(n)];
-            (node.began, node.promised, node.agreed) = (0, None, None);
+            (node.began, node.granted, node.agreed) = (0, None, None);
             if !model.is(Mutation::SightOutlivesRestart) {
                 node.seen = 0;
             }
@@ -125,7 +125,7 @@ fn pass(state: &mut State) {
         (node.seen, node.began) = (older(node.seen), older(node.began));
         node.session = older(node.session);
         node.hold = node.hold.map(|(epoch, age)| (epoch, older(age)));
-        node.promised = node.promised.map(older);
+        node.granted = node.granted.map(older);
         node.agreed = node.agreed.map(older);
         node.asked = node.asked.map(|(age, yes)| (older(age), yes));
         if let Some((_, age)) = &mut node.claim {
@@ -211,7 +211,7 @@ fn settle_node(model: &Failsafe, node: &mut Node, n: u8, store: &Store) {
         zero_counter(seen);
     }
     let past = |age: &u8| *age < TTL;
-    node.promised = node.promised.filter(past);
+    node.granted = node.granted.filter(past);
     node.agreed = node.agreed.filter(past);
     node.asked = node.asked.filter(|(age, _)| past(age) && node.writable);
     let view = node.cut.as_ref().unwrap_or(store);

@@ -44,7 +44,7 @@ fn age(at: MonoTime) -> u8 {
 }
 
 /// For how long a failsafe grant lets the primary remain the leader.
-fn promised(model: &Failsafe) -> Duration {
+fn granted(model: &Failsafe) -> Duration {
     Duration::from_secs(if model.native { 19 } else { 29 })
 }
 
@@ -130,13 +130,13 @@ fn seen(model: &Failsafe, n: u8, node: &Node, store: &Store) -> (Observation, Me
         ..Guardian::default()
     };
     o.postgres = postgres(node);
-    o.failsafe_caller = node.promised.map(|age| FailsafeCaller {
+    o.failsafe_caller = node.granted.map(|age| FailsafeCaller {
         name: name(0),
         at: since(age),
         conn_url: String::new(),
         api_url: String::new(),
         slots: BTreeMap::new(),
-        hold: model.native.then_some(Duration::from_secs(20)),
+        grant_length: model.native.then_some(Duration::from_secs(20)),
     });
     if node.claim.is_some() {
         o.in_flight.insert(Task::Lock);
@@ -151,7 +151,7 @@ fn seen(model: &Failsafe, n: u8, node: &Node, store: &Store) -> (Observation, Me
     };
     m.race.begin(NOW);
     if let Some(age) = node.agreed {
-        m.leading.granted(since(age) + promised(model));
+        m.leading.granted(since(age) + granted(model));
     }
     (o, m)
 }
@@ -201,7 +201,7 @@ pub fn claim(model: &Failsafe, state: &State, n: u8) -> Option<Sent> {
     let node = &state.nodes[usize::from(n)];
     memo(&CLAIMS, (n, node.clone(), state.store), || {
         let (mut o, mut m) = seen(model, n, node, &state.store);
-        if model.is(Mutation::PromiseForgotten) {
+        if model.is(Mutation::GrantForgotten) {
             o.failsafe_caller = None;
         }
         if model.is(Mutation::RestartForgets) {
@@ -244,7 +244,7 @@ pub fn agreed(model: &Failsafe, state: &State, n: u8, asked: u8, all: bool) -> O
         o.outcomes
             .insert(Task::AskFailsafe, Outcome { at: NOW, result });
         let (_, m) = decide(&o, &m, &member(model, n));
-        let begun = |until: MonoTime| until - promised(model);
+        let begun = |until: MonoTime| until - granted(model);
         m.leading
             .failsafe_until()
             .map(begun)
@@ -254,7 +254,7 @@ pub fn agreed(model: &Failsafe, state: &State, n: u8, asked: u8, all: bool) -> O
 }
 
 /// Whether member `n` accepts the failsafe request of `caller`.
-pub fn promises(model: &Failsafe, state: &State, n: u8, caller: u8) -> bool {
+pub fn grants(model: &Failsafe, state: &State, n: u8, caller: u8) -> bool {
     let node = &state.nodes[usize::from(n)];
     let question = (n, node.clone(), state.store);
     memo(&ANSWERS, (question, caller), || {

@@ -19,13 +19,13 @@ use stateright::{Model, Property};
 pub enum Mutation {
     ClaimWithoutRecord,
     ClaimWithoutSync,
-    ClaimWithoutPromises,
-    OnePromiseShort,
-    PromiseForgotten,
+    ClaimWithoutCutOffs,
+    OneCutOffShort,
+    CutOffForgotten,
     LsnOnly,
     VoteBeforeCut,
     StreamBeforeWithdrawal,
-    LatePromise,
+    LateCutOff,
     WithdrawalWithoutLeader,
     LoosenBeforeKey,
     TightenAfterKey,
@@ -48,11 +48,11 @@ pub const MUTATIONS: &[(Mutation, &str)] = &[
         "takeover does not compare /sync",
     ),
     (
-        Mutation::ClaimWithoutPromises,
+        Mutation::ClaimWithoutCutOffs,
         "takeover does not compare the counted promises",
     ),
-    (Mutation::OnePromiseShort, "promises counted one short"),
-    (Mutation::PromiseForgotten, "promise forgotten at a restart"),
+    (Mutation::OneCutOffShort, "promises counted one short"),
+    (Mutation::CutOffForgotten, "promise forgotten at a restart"),
     (
         Mutation::LsnOnly,
         "promises ordered by LSN alone, from whoever is listed",
@@ -66,7 +66,7 @@ pub const MUTATIONS: &[(Mutation, &str)] = &[
         "withdrawal by streaming first",
     ),
     (
-        Mutation::LatePromise,
+        Mutation::LateCutOff,
         "promise written without comparing its key",
     ),
     (
@@ -134,7 +134,7 @@ pub struct Votes {
 
 impl Votes {
     /// Standbys disconnect from the leader and compete for the takeover, over three epochs (terms of leadership).
-    pub fn promises() -> Self {
+    pub fn cut_offs() -> Self {
         Self {
             on: false,
             votes: true,
@@ -157,7 +157,7 @@ impl Votes {
             restarts: 0,
             withdrawals: 0,
             changes: 3,
-            ..Self::promises()
+            ..Self::cut_offs()
         }
     }
 
@@ -190,7 +190,7 @@ impl Votes {
             withdrawals: 0,
             restarts: 2,
             leases: 2,
-            ..Self::promises()
+            ..Self::cut_offs()
         }
     }
 
@@ -199,7 +199,7 @@ impl Votes {
         Self {
             on: true,
             leases: 1,
-            ..Self::promises()
+            ..Self::cut_offs()
         }
     }
 
@@ -210,7 +210,7 @@ impl Votes {
             withdrawals: 1,
             changes: 2,
             leases: 1,
-            ..Self::promises()
+            ..Self::cut_offs()
         }
     }
 
@@ -231,9 +231,9 @@ impl Votes {
             Mutation::VoteOfNonMember => Self::on(),
             Mutation::LsnOnly => Self {
                 withdrawals: 0,
-                ..Self::promises()
+                ..Self::cut_offs()
             },
-            _ => Self::promises(),
+            _ => Self::cut_offs(),
         };
         Self {
             mutation: Some(mutation),
@@ -265,7 +265,7 @@ pub struct Node {
     /// The member from which the server streams.
     from: Option<u8>,
     /// The epoch of the leader from which this standby has disconnected (its cut-off), as stored on disk.
-    promised: Option<u8>,
+    cut_off_epoch: Option<u8>,
     wal_epoch: u8,
     /// The newest epoch that its agent is sure to have seen: it follows no older leader.
     known: u8,
@@ -326,7 +326,7 @@ pub enum Act {
     /// This standby's replication connection breaks.
     Break(u8),
     NoteEpoch(u8),
-    Promise(u8),
+    CutOff(u8),
     Publish(u8),
     Withdraw(u8),
     CommitFence(u8),
@@ -355,7 +355,7 @@ fn beginning(model: &Votes) -> State {
         wal: vec![1],
         primary: None,
         from: Some(0),
-        promised: None,
+        cut_off_epoch: None,
         wal_epoch: 1,
         known: 1,
         names: Names::default(),
@@ -434,7 +434,7 @@ impl Model for Votes {
             Property::always("S3: every later primary has what was acknowledged", kept),
             Property::always("S4: one primary in each epoch", one_per_epoch),
             Property::always("S5: names and key always overlap", rules::overlap),
-            Property::always("S19: a counted promise is on disk", promises_hold),
+            Property::always("S19: a counted promise is on disk", cut_offs_hold),
         ];
         if self.epochs > 1 {
             properties.push(Property::sometimes("a takeover", |_, s: &State| {
@@ -490,10 +490,10 @@ fn one_per_epoch(_: &Votes, state: &State) -> bool {
 }
 
 /// Invariant: a member that has recorded its disconnection from the current leader does not stream.
-fn promises_hold(_: &Votes, state: &State) -> bool {
+fn cut_offs_hold(_: &Votes, state: &State) -> bool {
     let epoch = state.record().epoch;
     state.nodes.iter().zip(0..).all(|(node, n)| {
-        let published = state.store.promise(n).is_some_and(|p| p.epoch == epoch);
-        !published || (node.promised == Some(epoch) && node.from.is_none())
+        let published = state.store.cut_off(n).is_some_and(|p| p.epoch == epoch);
+        !published || (node.cut_off_epoch == Some(epoch) && node.from.is_none())
     })
 }

@@ -1,6 +1,6 @@
 //! The possible actions in a state, and their effects.
 
-use super::super::etcd::{At, Claimed, Promise, Sent, Val};
+use super::super::etcd::{At, Claimed, CutOff, Sent, Val};
 use super::rules::{self, Step};
 use super::{Act, Mutation, Names, Node, State, Votes, Wal};
 
@@ -85,20 +85,20 @@ fn standby(model: &Votes, state: &State, n: u8, actions: &mut Vec<Act>) {
     if node.from == Some(state.record().owner) && node.wal_epoch < epoch {
         actions.push(Act::NoteEpoch(n));
     }
-    let promised = node.promised == Some(epoch);
-    if model.votes && !promised && epoch < model.epochs && rules::may_vote(model, state, n) {
-        actions.push(Act::Promise(n));
+    let is_cut_off = node.cut_off_epoch == Some(epoch);
+    if model.votes && !is_cut_off && epoch < model.epochs && rules::may_vote(model, state, n) {
+        actions.push(Act::CutOff(n));
     }
-    let published = state.store.promise(n).is_some_and(|p| p.epoch == epoch);
-    if promised && !published && node.fence.is_none() {
+    let published = state.store.cut_off(n).is_some_and(|p| p.epoch == epoch);
+    if is_cut_off && !published && node.fence.is_none() {
         actions.push(Act::Publish(n));
     }
-    let over = node.promised.is_some_and(|promised| promised < epoch);
-    if node.fence.is_none() && (over || (promised && state.withdrawals > 0)) {
+    let over = node.cut_off_epoch.is_some_and(|earlier| earlier < epoch);
+    if node.fence.is_none() && (over || (is_cut_off && state.withdrawals > 0)) {
         actions.push(Act::Withdraw(n));
     }
     if node.claim.is_none() && node.won.is_none() && epoch < model.epochs {
-        claims(model, state, n, promised && published, actions);
+        claims(model, state, n, is_cut_off && published, actions);
     }
     if node.won.is_some() {
         actions.push(Act::Promote(n));
@@ -107,7 +107,7 @@ fn standby(model: &Votes, state: &State, n: u8, actions: &mut Vec<Act>) {
 
 fn streams(_: &Votes, state: &State, n: u8, actions: &mut Vec<Act>) {
     let node = state.node(n);
-    if node.promised.is_some() || node.won.is_some() {
+    if node.cut_off_epoch.is_some() || node.won.is_some() {
         return;
     }
     for p in (0..3).filter(|p| *p != n) {
@@ -167,7 +167,7 @@ pub fn carry_out(model: &Votes, state: &mut State, action: Act) -> Option<()> {
             let node = state.node_mut(n);
             (node.wal_epoch, node.known) = (record.epoch, record.epoch);
         }
-        Act::Promise(n) => promise(model, state, n),
+        Act::CutOff(n) => cut_off(model, state, n),
         Act::Publish(n) => {
             let epoch = state.record().epoch;
             let position = rules::position(state.node(n), epoch);
@@ -176,13 +176,13 @@ pub fn carry_out(model: &Votes, state: &mut State, action: Act) -> Option<()> {
         }
         Act::Withdraw(n) => {
             let epoch = state.record().epoch;
-            state.withdrawals -= u8::from(state.node(n).promised == Some(epoch));
+            state.withdrawals -= u8::from(state.node(n).cut_off_epoch == Some(epoch));
             let sent = rules::fence(model, state, n, None);
             let node = state.node_mut(n);
             node.fence = Some((true, sent));
             node.known = epoch;
             if model.is(Mutation::StreamBeforeWithdrawal) {
-                node.promised = None;
+                node.cut_off_epoch = None;
             }
         }
         Act::Claim(n, skip) => {
@@ -210,7 +210,7 @@ fn at_etcd(model: &Votes, state: &mut State, action: Act) -> Option<()> {
         Act::CommitFence(n) => {
             let (withdrawn, sent) = state.node_mut(n).fence.take()?;
             if commit(state, &sent) && withdrawn {
-                state.node_mut(n).promised = None;
+                state.node_mut(n).cut_off_epoch = None;
             }
         }
         Act::LoseFence(n) => {
@@ -300,14 +300,14 @@ fn stream(state: &mut State, n: u8, p: u8) {
 
 /// Disconnects a standby from the leader (a cut-off): records that on disk, stops streaming, and only then reads the
 /// WAL position.
-fn promise(model: &Votes, state: &mut State, n: u8) {
+fn cut_off(model: &Votes, state: &mut State, n: u8) {
     let epoch = state.record().epoch;
-    let early: Option<Promise> = model
+    let early: Option<CutOff> = model
         .is(Mutation::VoteBeforeCut)
         .then(|| rules::position(state.node(n), epoch));
     let sent = early.map(|position| rules::fence(model, state, n, Some(position)));
     let node = state.node_mut(n);
-    node.promised = Some(epoch);
+    node.cut_off_epoch = Some(epoch);
     match sent {
         // The stream continues for a moment.
         Some(sent) => node.fence = Some((false, sent)),
@@ -358,8 +358,8 @@ fn restart(model: &Votes, node: &mut Node) {
     {
         node.stray = Some(sent);
     }
-    if model.is(Mutation::PromiseForgotten) {
-        node.promised = None;
+    if model.is(Mutation::CutOffForgotten) {
+        node.cut_off_epoch = None;
     }
 }
 

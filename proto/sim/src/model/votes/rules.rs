@@ -1,7 +1,7 @@
 //! Evaluates the production rules on a state of the model.
 
 use super::super::etcd::{
-    At, Promise, Sent, Store, SyncKey, mask_of, name, names_of, number, settings,
+    At, CutOff, Sent, Store, SyncKey, mask_of, name, names_of, number, settings,
 };
 use super::super::kit::{Memo, memo};
 use super::{Mutation, Names, Node, State, Votes, Wal};
@@ -14,7 +14,7 @@ use proto::core::judge::sync::{self, SyncInput, SyncStep};
 use proto::core::judge::transactions::{self, Claimant};
 use proto::core::seen::{LastLocked, PeerAnswer, PeerStatus, SqlSample, SyncMemory};
 use proto::dcs::{
-    ClusterView, FencePromise, MemberEntry, MemberRecord, RECORD_VERSION, SyncRecord,
+    ClusterView, CutOffRecord, MemberEntry, MemberRecord, RECORD_VERSION, SyncRecord,
 };
 use proto::dcs::{Key, Op};
 use proto::ids::{Epoch, LeaseId, MemberName, Revision};
@@ -33,7 +33,7 @@ thread_local! {
     static VOTERS: Memo<(u8, Store, u8), bool> = RefCell::default();
     static STANDS: Memo<(u8, Store, u8, u8, Answers), bool> = RefCell::default();
     static STEPS: Memo<(Store, u8, Names, u8, u8), Option<Step>> = RefCell::default();
-    static FENCES: Memo<(u8, Store, Option<Promise>), Sent> = RefCell::default();
+    static FENCES: Memo<(u8, Store, Option<CutOff>), Sent> = RefCell::default();
 }
 
 pub fn timeline(wal: &Wal) -> u8 {
@@ -86,7 +86,7 @@ pub fn may_vote(model: &Votes, state: &State, n: u8) -> bool {
 /// The disconnected standbys on which an early takeover relies, the new leader first; empty if they are too few.
 pub fn takeover_set(model: &Votes, state: &State, skip: u8) -> Vec<u8> {
     let changed = [
-        Mutation::OnePromiseShort,
+        Mutation::OneCutOffShort,
         Mutation::LsnOnly,
         Mutation::VoteOfNonMember,
     ];
@@ -113,20 +113,20 @@ fn wrong_set(model: &Votes, state: &State, skip: u8) -> Vec<u8> {
     };
     let epoch = state.record().epoch;
     let listed = |n: &u8| key.standbys & 1 << n != 0 || model.is(Mutation::VoteOfNonMember);
-    let mut all: Vec<(u8, Promise)> = (0..3)
+    let mut all: Vec<(u8, CutOff)> = (0..3)
         .filter(listed)
-        .filter_map(|n| Some((n, state.store.promise(n)?)))
-        .filter(|(_, promise)| promise.epoch == epoch)
+        .filter_map(|n| Some((n, state.store.cut_off(n)?)))
+        .filter(|(_, cut_off)| cut_off.epoch == epoch)
         .collect();
-    all.sort_by_key(|(n, promise)| {
+    all.sort_by_key(|(n, cut_off)| {
         let timeline = if model.is(Mutation::LsnOnly) {
             0
         } else {
-            promise.timeline
+            cut_off.timeline
         };
-        (std::cmp::Reverse((timeline, promise.lsn)), *n)
+        (std::cmp::Reverse((timeline, cut_off.lsn)), *n)
     });
-    let needed = usize::from(key.quorum + 1) - usize::from(model.is(Mutation::OnePromiseShort));
+    let needed = usize::from(key.quorum + 1) - usize::from(model.is(Mutation::OneCutOffShort));
     let Some(spare) = all.len().checked_sub(needed) else {
         return Vec::new();
     };
@@ -168,7 +168,7 @@ pub fn claim(model: &Votes, state: &State, n: u8, counted: &[u8]) -> Option<Sent
     if model.is(Mutation::ClaimWithoutSync) {
         sent = sent.without(At::Sync);
     }
-    if model.is(Mutation::ClaimWithoutPromises) {
+    if model.is(Mutation::ClaimWithoutCutOffs) {
         sent = (0..3).fold(sent, |sent, n| sent.without(At::Fence(n)));
     }
     Some(sent)
@@ -228,14 +228,14 @@ fn stand(model: &Votes, store: &Store, n: u8, wal: &Wal, answers: &Answers) -> b
 }
 
 /// The transaction that publishes or withdraws a standby's disconnection from the leader (its cut-off).
-pub fn fence(model: &Votes, state: &State, n: u8, promise: Option<Promise>) -> Sent {
-    let sent = memo(&FENCES, (n, state.store, promise), || {
+pub fn fence(model: &Votes, state: &State, n: u8, cut_off: Option<CutOff>) -> Sent {
+    let sent = memo(&FENCES, (n, state.store, cut_off), || {
         let s = member(model, n);
-        let txn = match promise {
-            Some(p) => transactions::promise(
+        let txn = match cut_off {
+            Some(p) => transactions::cut_off(
                 &view(&state.store),
                 &s,
-                &FencePromise {
+                &CutOffRecord {
                     v: RECORD_VERSION,
                     epoch: Epoch(p.epoch.into()),
                     wal_epoch: Epoch(p.wal_epoch.into()),
@@ -249,7 +249,7 @@ pub fn fence(model: &Votes, state: &State, n: u8, promise: Option<Promise>) -> S
         Sent::of(&txn, 0)
     });
     match model.mutation {
-        Some(Mutation::LatePromise) => sent.without(At::Fence(n)),
+        Some(Mutation::LateCutOff) => sent.without(At::Fence(n)),
         Some(Mutation::WithdrawalWithoutLeader) => sent.without(At::Leader),
         _ => sent,
     }
@@ -406,8 +406,8 @@ pub fn overlap(model: &Votes, state: &State) -> bool {
 }
 
 /// The WAL position that this standby publishes when it has disconnected from the leader.
-pub fn position(node: &Node, epoch: u8) -> Promise {
-    Promise {
+pub fn position(node: &Node, epoch: u8) -> CutOff {
+    CutOff {
         epoch,
         wal_epoch: node.wal_epoch,
         timeline: timeline(&node.wal),

@@ -55,11 +55,11 @@ pub fn of_a_leader(view: &ClusterView, timeline: Timeline) -> bool {
 /// Whether this cut-off counts against the leader of `epoch`. If the leader has written `/sync` since, it may have
 /// listed a member that was rebuilt, and knows nothing of the cut-off (guarantee S3).
 pub fn counts(view: &ClusterView, entry: &FenceEntry, epoch: Epoch) -> bool {
-    entry.promise.epoch == epoch && Some(entry.modified) >= view.sync.modified
+    entry.cut_off.epoch == epoch && Some(entry.modified) >= view.sync.modified
 }
 
 /// A standby that has disconnected from the leader and recorded that in etcd.
-struct Promiser {
+struct CutOffStandby {
     name: MemberName,
     end: (Timeline, Lsn),
     barred: Option<Verdict>,
@@ -67,18 +67,18 @@ struct Promiser {
 }
 
 /// The members of `/sync` that have recorded their disconnection from the leader of `epoch`, best candidate first.
-fn promised(view: &ClusterView, config: &ClusterConfig, epoch: Epoch) -> Vec<Promiser> {
+fn disconnected(view: &ClusterView, config: &ClusterConfig, epoch: Epoch) -> Vec<CutOffStandby> {
     let leader = view.record.as_ref().map(|entry| &entry.record.owner);
     let site = leader.and_then(|leader| site_of(view, leader));
     let mut list: Vec<_> = view
         .fences
         .iter()
         .filter(|(name, entry)| view.sync.lists(name) && counts(view, entry, epoch))
-        .filter(|(_, entry)| of_a_leader(view, entry.promise.timeline))
+        .filter(|(_, entry)| of_a_leader(view, entry.cut_off.timeline))
         .map(|(name, entry)| {
-            let end = (entry.promise.timeline, entry.promise.lsn);
+            let end = (entry.cut_off.timeline, entry.cut_off.lsn);
             let tags = view.member(name).map(|m| Tags(m.tags.clone()));
-            Promiser {
+            CutOffStandby {
                 name: name.clone(),
                 end,
                 barred: election::barred(view, config, name, end),
@@ -86,7 +86,7 @@ fn promised(view: &ClusterView, config: &ClusterConfig, epoch: Epoch) -> Vec<Pro
                     view,
                     name,
                     &tags.unwrap_or_default(),
-                    entry.promise.backlog,
+                    entry.cut_off.backlog,
                     site,
                 ),
             }
@@ -94,7 +94,7 @@ fn promised(view: &ClusterView, config: &ClusterConfig, epoch: Epoch) -> Vec<Pro
         .collect();
     // Each new leader has a higher timeline (guarantee S4), so compare the timeline first, then the
     // position. The name only breaks ties.
-    let rank = |p: &Promiser| (p.end, p.barred.is_none(), p.preference);
+    let rank = |p: &CutOffStandby| (p.end, p.barred.is_none(), p.preference);
     list.sort_by(|a, b| rank(b).cmp(&rank(a)).then_with(|| a.name.cmp(&b.name)));
     list
 }
@@ -119,18 +119,18 @@ pub fn takeover_set(
     epoch: Epoch,
     skip: usize,
 ) -> Result<Vec<MemberName>, usize> {
-    let mut all = promised(view, config, epoch);
+    let mut all = disconnected(view, config, epoch);
     let spare = all
         .len()
         .checked_sub(needed(view, config))
         .ok_or(all.len())?;
     let may_lead = all.iter().take(spare + 1).enumerate();
     let may_lead: Vec<usize> = may_lead
-        .filter_map(|(index, promiser)| promiser.barred.is_none().then_some(index))
+        .filter_map(|(index, standby)| standby.barred.is_none().then_some(index))
         .collect();
     let first = may_lead.get(skip).or(may_lead.last());
     let counted = all.split_off(first.copied().unwrap_or(0));
-    Ok(counted.into_iter().map(|promiser| promiser.name).collect())
+    Ok(counted.into_iter().map(|standby| standby.name).collect())
 }
 
 /// Guarantee S18: a standby counts in a quorum failover only if it has streamed from the current

@@ -18,7 +18,7 @@
 
 use super::standby_names::{Form, placeholder};
 use super::sync::{
-    InForce, Names, SyncInput, SyncStep, SyncWait, hold_strictly, keeps_key, key_names, render,
+    InForce, Names, SyncInput, SyncStep, SyncWait, keep_strictly, keeps_key, key_names, render,
     size, spelled, write_key,
 };
 use crate::core::seen::SyncMemory;
@@ -83,11 +83,11 @@ impl QuorumState {
     fn key(&self, voters: Names, count: u32) -> Change {
         // Every commit that `/sync` guarantees is on at least this many of the remaining voters.
         let removed = size(&(&self.voters - &voters));
-        let promised = size(&self.voters)
+        let guaranteed = size(&self.voters)
             .saturating_sub(self.quorum)
             .saturating_sub(removed);
         let held = if self.is_sound() {
-            promised.max(self.confirmed)
+            guaranteed.max(self.confirmed)
         } else {
             self.confirmed
         };
@@ -300,7 +300,7 @@ pub fn step_quorum(input: &SyncInput<'_>, memory: &mut SyncMemory) -> SyncStep {
     let able = memory.able(input);
     if able.is_empty()
         && let Some(step) =
-            hold_strictly(input, &in_force).or_else(|| memory.wait_for_return(input))
+            keep_strictly(input, &in_force).or_else(|| memory.wait_for_return(input))
     {
         return step;
     }

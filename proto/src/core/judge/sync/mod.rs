@@ -198,7 +198,7 @@ pub fn step_on(input: &SyncInput<'_>, memory: &mut SyncMemory) -> SyncStep {
     let picked: Names = able.iter().take(wanted).map(|c| c.name.clone()).collect();
     if picked.is_empty()
         && let Some(step) =
-            hold_strictly(input, &in_force).or_else(|| memory.wait_for_return(input))
+            keep_strictly(input, &in_force).or_else(|| memory.wait_for_return(input))
     {
         return step;
     }
@@ -249,7 +249,7 @@ pub(crate) fn render(names: &Names, count: u32, form: Form) -> String {
 
 /// Strict mode without a usable standby: commits wait for the standbys in `/sync`, or for a
 /// placeholder name that matches no standby. `None` if the mode is not strict.
-pub(crate) fn hold_strictly(input: &SyncInput<'_>, in_force: &InForce) -> Option<SyncStep> {
+pub(crate) fn keep_strictly(input: &SyncInput<'_>, in_force: &InForce) -> Option<SyncStep> {
     if !input.config.synchronous_mode_strict {
         return None;
     }

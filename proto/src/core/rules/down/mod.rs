@@ -54,11 +54,11 @@ fn paused(cx: &mut Context) -> Reason {
             release::begin(cx, None, Reason::ReleasedInPause)
         };
     }
-    if let Some(reason) = restart_wish(cx) {
+    if let Some(reason) = requested_restart(cx) {
         return reason;
     }
     if let Lock::Other(leader) = cx.lock.clone() {
-        if let Some(reason) = requests::reinit_wish(cx, &leader) {
+        if let Some(reason) = requests::requested_reinit(cx, &leader) {
             return reason;
         }
         // During a pause, PostgreSQL is started automatically only if we stopped it for a switchover or a rewind.
@@ -77,20 +77,20 @@ fn paused(cx: &mut Context) -> Reason {
 /// During a pause, starts a stopped PostgreSQL in its previous role if an operator requests it. A
 /// start as primary is refused if another member leads or is about to, because nothing would stop
 /// either primary before the pause ends (guarantees S2, S3).
-fn restart_wish(cx: &mut Context) -> Option<Reason> {
-    let wish = cx.seen.wishes.restart.as_ref()?;
-    if cx.memory.requests.restart_done == Some(wish.id) {
+fn requested_restart(cx: &mut Context) -> Option<Reason> {
+    let request = cx.seen.requests.restart.as_ref()?;
+    if cx.memory.requests.restart_done == Some(request.id) {
         return None;
     }
-    let request = cx.view().and_then(|view| view.failover.as_ref());
-    let promised = request.is_some_and(|request| request.scheduled_at.is_none());
-    if cx.seen.postgres.signal_file || (cx.lock == Lock::Free && !promised) {
-        return requests::restart_wish(cx);
+    let failover = cx.view().and_then(|view| view.failover.as_ref());
+    let is_due = failover.is_some_and(|request| request.scheduled_at.is_none());
+    if cx.seen.postgres.signal_file || (cx.lock == Lock::Free && !is_due) {
+        return requests::requested_restart(cx);
     }
-    let id = wish.id;
+    let id = request.id;
     cx.memory.requests.restart_done = Some(id);
     cx.push(Action::Answer {
-        wish: OperatorRequest::Restart(id),
+        request: OperatorRequest::Restart(id),
         outcome: RequestOutcome::Refused(
             "it would start as a primary while another member may lead; resume first".into(),
         ),
@@ -187,7 +187,7 @@ fn rejoin(cx: &mut Context, leader: &MemberName) -> Reason {
         cx.memory.another_leads(cx.seen.now, view, leader);
     }
     release::report_demotion(cx);
-    if let Some(reason) = requests::reinit_wish(cx, leader) {
+    if let Some(reason) = requests::requested_reinit(cx, leader) {
         return reason;
     }
     let target = upstream::target(cx, leader);

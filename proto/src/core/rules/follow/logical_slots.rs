@@ -52,7 +52,7 @@ pub fn decide(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -> Opti
     let streams = |receiver: &Receiver| receiver.status == "streaming";
     let settled = sample.receiver.as_ref().is_some_and(streams)
         && !sample.closed
-        && cx.seen.postgres.promised.is_none()
+        && cx.seen.postgres.cut_off_epoch.is_none()
         && view.failover.is_none();
     let others: Vec<(&MemberName, &MemberRecord)> = view
         .members

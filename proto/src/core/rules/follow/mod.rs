@@ -40,10 +40,10 @@ pub fn decide(cx: &mut Context, leader: &MemberName) -> Reason {
         cx.callback("on_role_change", PgRole::Replica);
     }
     cx.memory.role = Some(PgRole::Replica);
-    if let Some(reason) = requests::restart_wish(cx) {
+    if let Some(reason) = requests::requested_restart(cx) {
         return reason;
     }
-    if let Some(reason) = requests::reinit_wish(cx, leader) {
+    if let Some(reason) = requests::requested_reinit(cx, leader) {
         return reason;
     }
     if cx.is_named() {

@@ -47,14 +47,14 @@ pub fn consider(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -> Op
         cx.memory.suspicion = Suspicion::default();
         return None;
     }
-    let promised = cx.seen.postgres.promised == Some(entry.record.epoch);
+    let is_cut_off = cx.seen.postgres.cut_off_epoch == Some(entry.record.epoch);
     let paused = cx.paused().then_some("the cluster is paused");
     if let Some(why) = not_applicable(view, cx.settings).or(paused) {
         cx.memory.suspicion = Suspicion::default();
-        return promised.then(|| withdraw::withdraw(cx, entry.record.epoch, why.to_owned()));
+        return is_cut_off.then(|| withdraw::withdraw(cx, entry.record.epoch, why.to_owned()));
     }
-    if promised {
-        return Some(promised_state(cx, entry, leader, sample));
+    if is_cut_off {
+        return Some(cut_off_state(cx, entry, leader, sample));
     }
     let votes = may_vote(view, &cx.settings.me, cx.seen.postgres.wal_epoch)
         && !sample.closed
@@ -92,7 +92,7 @@ fn note_epoch(cx: &mut Context, entry: &RecordEntry, leader: &MemberName, sample
 
 /// Continues a quorum failover after this standby has recorded on disk that it is disconnected from the leader. The
 /// matching key may not be in etcd yet.
-fn promised_state(
+fn cut_off_state(
     cx: &mut Context,
     entry: &RecordEntry,
     leader: &MemberName,
@@ -105,11 +105,11 @@ fn promised_state(
     let need = u32::try_from(needed(view, &cx.settings.cluster)).unwrap_or(u32::MAX);
     cx.probe(Duration::from_millis(200));
     cx.wake_in(Duration::from_millis(200));
-    let promised_at = cx.memory.suspicion.cut_off_since(cx.seen.now);
+    let cut_off_at = cx.memory.suspicion.cut_off_since(cx.seen.now);
     // Reconnect even if enough standbys have disconnected: perhaps none of them may lead, and commits wait for us.
-    if doubt::Signs::of(cx, leader, entry).leads() > Some(promised_at)
-        && cx.seen.now.since(promised_at) >= QUORUM_GRACE
-        && cx.may(Task::Promise)
+    if doubt::Signs::of(cx, leader, entry).leads() > Some(cut_off_at)
+        && cx.seen.now.since(cut_off_at) >= QUORUM_GRACE
+        && cx.may(Task::CutOff)
     {
         let why = format!("{leader} is alive and no member has taken over");
         return withdraw::withdraw(cx, epoch, why);
@@ -121,8 +121,8 @@ fn promised_state(
     {
         // Our `/fence` key is missing (the agent was restarted, or the write is in flight). It
         // needs our final WAL position, which is unknown until local WAL is replayed (S3).
-        if !sample.lower_bound && cx.may(Task::Promise) {
-            cx.push(Action::Promise(epoch));
+        if !sample.lower_bound && cx.may(Task::CutOff) {
+            cx.push(Action::CutOff(epoch));
         }
         return Reason::WaitPromises { have: 0, need };
     }
@@ -151,8 +151,8 @@ fn take_over(cx: &mut Context, view: &ClusterView, epoch: Epoch, need: u32) -> R
     let Some(evidence) = claim::evidence::cut_offs(cx, skip) else {
         return Reason::LeaveToPromised { best: best.clone() };
     };
-    let promise = view.fences.get(best).map(|entry| &entry.promise);
-    let backlog = promise.map_or(0, |promise| promise.backlog);
+    let cut_off = view.fences.get(best).map(|entry| &entry.cut_off);
+    let backlog = cut_off.map_or(0, |cut_off| cut_off.backlog);
     let is_slow = election::preference(view, best, &cx.settings.tags, backlog, None).is_slow();
     if is_slow && skip == 0 && set.len() < view.sync.standbys.len() {
         // A fitter standby may be about to disconnect.
@@ -162,7 +162,7 @@ fn take_over(cx: &mut Context, view: &ClusterView, epoch: Epoch, need: u32) -> R
             need: count(view.sync.standbys.len()),
         };
     }
-    let end = promise.map(|p| (p.timeline, p.lsn)).unwrap_or_default();
+    let end = cut_off.map(|p| (p.timeline, p.lsn)).unwrap_or_default();
     if let Some(verdict) = election::barred(view, config, best, end) {
         return Reason::NotBest { verdict };
     }

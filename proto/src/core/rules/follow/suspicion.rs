@@ -68,9 +68,9 @@ pub fn suspect(
             return ask_at(cx, leader, answer.asked_at + peers::FIRST_RESULTS);
         }
     };
-    if cx.may(Task::Promise) {
+    if cx.may(Task::CutOff) {
         cx.memory.suspicion.cuts_off(now);
-        cx.push(Action::Promise(entry.record.epoch));
+        cx.push(Action::CutOff(entry.record.epoch));
     }
     Some(Reason::Suspect {
         leader: leader.clone(),

@@ -164,7 +164,7 @@ fn serves_clients(cx: &Context) -> bool {
     let ordered = |action: &Action| matches!(action, Action::Start(job) if stops(job));
     standing::leader_until(cx).is_some()
         && cx.is_primary()
-        && cx.hold_back.is_none()
+        && cx.unready.is_none()
         && !cx
             .seen
             .job

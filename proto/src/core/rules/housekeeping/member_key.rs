@@ -102,7 +102,7 @@ fn member_record(cx: &Context) -> MemberRecord {
         timeline: sample.and_then(|s| s.timeline),
         scheduled_restart: cx
             .seen
-            .wishes
+            .requests
             .scheduled_restart
             .as_ref()
             .map(standing::scheduled_restart),

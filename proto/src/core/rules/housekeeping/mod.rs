@@ -13,7 +13,7 @@ use super::steps::{claim, epochs, fence, withdraw};
 use crate::core::decision::{Action, LogLevel};
 use crate::core::judge::tenure::Lock;
 use crate::core::judge::{failsafe, history, lag, protocol, slots, sync, tenure, transactions};
-use crate::core::seen::{DataDir, Led, Session, SqlSample, Task, TaskResult, TimePromised};
+use crate::core::seen::{DataDir, Led, Session, SqlSample, StoredGrant, Task, TaskResult};
 use crate::dcs::{
     ClusterView, Compare, ConfigRecord, Initialize, Key, MemberEntry, Op, StatusRecord, Txn,
 };
@@ -35,7 +35,7 @@ pub fn housekeeping(cx: &mut Context) {
     {
         cx.memory.housekeeping.failsafe_members = Arc::new(failsafe.members.clone());
     }
-    let leaves = cx.seen.wishes.shutdown && cx.memory.preparation.is_none();
+    let leaves = cx.seen.requests.shutdown && cx.memory.preparation.is_none();
     if matches!(cx.lock, Lock::Mine(_)) && cx.keep_leading && !leaves {
         leader_keys(cx);
     }
@@ -162,7 +162,7 @@ fn switch_mode(cx: &mut Context) {
         );
     } else if let (Some(session), Some(tenure)) = (&shortest, cx.tenure())
         && tenure.ends_before(session, cx.fencing_time())
-        // Switch only after our disk records that this epoch (leadership number) is no longer ours
+        // Switch only after our disk records that this epoch is no longer ours
         // alone: with `/leader` as the lock, a new leader keeps the same epoch.
         && cx.seen.postgres.led.is_none_or(|led| !led.native || led.epoch != tenure.epoch)
         && let Some(txn) = transactions::go_compatible(view, cx.settings)
@@ -326,7 +326,7 @@ fn write_history(cx: &mut Context, sample: &SqlSample) {
 /// this member need not wait for their expiry after a power failure.
 pub fn forget_what_is_over(cx: &mut Context) {
     let postgres = &cx.seen.postgres;
-    let known = postgres.time_promised == TimePromised::Nothing;
+    let known = postgres.stored_grant == StoredGrant::Nothing;
     let chosen = cx.settings.cluster.failsafe_mode == Some(true);
     if known || !chosen || postgres.data_dir != DataDir::Initialised {
         return;
@@ -338,9 +338,9 @@ pub fn forget_what_is_over(cx: &mut Context) {
         .housekeeping
         .time_forgotten
         .is_some_and(|at| cx.seen.now < at + ttl);
-    if !lately && claim::promised_until(cx).is_none_or(|until| cx.seen.now >= until) {
+    if !lately && claim::granted_until(cx).is_none_or(|until| cx.seen.now >= until) {
         cx.memory.housekeeping.time_forgotten = Some(cx.seen.now);
-        cx.push(Action::ForgetTimePromised {
+        cx.push(Action::ForgetGrant {
             before: cx.seen.now - ttl,
         });
     }

@@ -36,7 +36,7 @@ pub fn decide(cx: &mut Context, tenure: Tenure) -> Reason {
     if let Some(reason) = hand_over(cx) {
         return reason;
     }
-    if let Some(reason) = requests::restart_wish(cx) {
+    if let Some(reason) = requests::requested_restart(cx) {
         return reason;
     }
     manage_standbys(cx);
@@ -57,7 +57,7 @@ fn hand_over(cx: &mut Context) -> Option<Reason> {
 pub fn manage_standbys(cx: &mut Context) {
     // After a crash the standbys are reconnecting. Removing them now would acknowledge commits without replication.
     if let Some(sample) = cx.sample().filter(|sample| !sample.in_recovery)
-        && !recovered::hold_back_after_crash(cx, sample)
+        && !recovered::unready_after_crash(cx, sample)
     {
         synchronous::replicate_synchronously(cx, sample);
     }
@@ -98,7 +98,7 @@ fn paused(cx: &mut Context) -> Reason {
         if let Some(reason) = hand_over(cx) {
             return reason;
         }
-        if let Some(reason) = requests::restart_wish(cx) {
+        if let Some(reason) = requests::requested_restart(cx) {
             return reason;
         }
         manage_standbys(cx);

@@ -11,7 +11,7 @@ use std::time::Duration;
 /// were waiting when a restart terminated their sessions. PostgreSQL accepts connections before the
 /// start job ends, so health checks fail from the beginning of the job. The same applies when
 /// PostgreSQL restarts itself, and when a new agent finds a running primary.
-pub fn hold_back_while_recovering(cx: &mut Context) {
+pub fn unready_while_recovering(cx: &mut Context) {
     if cx.sample().is_some_and(|sample| sample.in_recovery) {
         cx.memory.recovered = Recovered::default();
     }
@@ -49,7 +49,7 @@ pub fn hold_back_while_recovering(cx: &mut Context) {
     };
     // Fail the health checks until a quorum is known to have the recovered WAL, even during a stop.
     if recovers || cx.memory.recovered.waits() {
-        cx.hold_back = Some("recovered WAL may not have reached enough standbys yet".to_owned());
+        cx.unready = Some("recovered WAL may not have reached enough standbys yet".to_owned());
     }
 }
 
@@ -60,7 +60,7 @@ const RECONNECT_GRACE: Duration = Duration::from_millis(2500);
 /// Guarantee S9: after a crash restart, fails the primary's health checks until enough synchronous
 /// standbys have the recovered WAL. Otherwise clients could read commits that a failover might
 /// lose. Returns `true` while the primary waits for its standbys.
-pub fn hold_back_after_crash(cx: &mut Context, sample: &SqlSample) -> bool {
+pub fn unready_after_crash(cx: &mut Context, sample: &SqlSample) -> bool {
     let Some((target, since)) = cx.memory.recovered.target(sample.flush_lsn, cx.seen.now) else {
         return false;
     };
@@ -81,11 +81,11 @@ pub fn hold_back_after_crash(cx: &mut Context, sample: &SqlSample) -> bool {
     let need = parsed.map_or(0, |p| usize::try_from(p.count).unwrap_or(usize::MAX));
     if have >= need {
         cx.memory.recovered = Recovered::default();
-        cx.hold_back = None;
+        cx.unready = None;
         return false;
     }
     cx.probe(Duration::from_millis(50));
-    cx.hold_back = Some(format!(
+    cx.unready = Some(format!(
         "recovered WAL up to {target} has not reached enough standbys yet"
     ));
     cx.seen.now.since(since) < RECONNECT_GRACE

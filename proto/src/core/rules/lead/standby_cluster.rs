@@ -27,7 +27,7 @@ pub fn decide(cx: &mut Context, sample: &SqlSample) -> Reason {
     if let Some(reason) = handover::decide(cx) {
         return reason;
     }
-    if let Some(reason) = requests::restart_wish(cx) {
+    if let Some(reason) = requests::requested_restart(cx) {
         return reason;
     }
     let Some(remote) = &cx.settings.cluster.standby_cluster else {

@@ -140,7 +140,7 @@ fn behind() -> Fixture {
 fn a_restart_of_the_primary_holds_clients_back_until_a_quorum_has_everything() {
     let job = Job::Restart {
         timeout: Duration::from_secs(60),
-        wish: None,
+        request: None,
         follow: Upstream::None,
     };
     let mut during = behind();
@@ -152,18 +152,18 @@ fn a_restart_of_the_primary_holds_clients_back_until_a_quorum_has_everything() {
         cancelled: false,
         ended: None,
     });
-    assert!(during.hold_back().0.is_some(), "while it starts");
+    assert!(during.unready().0.is_some(), "while it starts");
     for end in [JobEnd::Done, JobEnd::StillStarting, JobEnd::Cancelled] {
         let mut scene = behind();
         let job = job.clone();
         let (id, end) = (JobId(3), end);
         let at = NOW;
         scene.seen.finished = Some(Finished { id, job, end, at });
-        let (held, memory) = scene.hold_back();
+        let (held, memory) = scene.unready();
         assert!(held.is_some(), "{:?}", scene.seen.finished);
         scene.memory = memory;
         scene.sample().wal_senders = vec![sender("b", 100)];
-        assert_eq!(scene.hold_back().0, None);
+        assert_eq!(scene.unready().0, None);
     }
 }
 
@@ -171,17 +171,17 @@ fn a_restart_of_the_primary_holds_clients_back_until_a_quorum_has_everything() {
 fn a_restarted_agent_holds_clients_back_until_a_quorum_has_the_wal() {
     let mut scene = behind();
     scene.memory = Memory::default();
-    let (held, memory) = scene.hold_back();
+    let (held, memory) = scene.unready();
     assert!(held.is_some());
     scene.memory = memory;
     scene.sample().wal_senders = vec![sender("c", 100)];
-    assert_eq!(scene.hold_back().0, None);
+    assert_eq!(scene.unready().0, None);
     // An agent that was already leading knows that no recovery took place.
-    assert_eq!(behind().hold_back().0, None);
+    assert_eq!(behind().unready().0, None);
     let mut alone = leader(json!({}));
     alone.memory = Memory::default();
     alone.sample().wal_senders.clear();
-    assert_eq!(alone.hold_back().0, None, "asynchronous");
+    assert_eq!(alone.unready().0, None, "asynchronous");
 }
 
 /// The agent was upgraded, or etcd replaced, in pause.
@@ -190,12 +190,12 @@ fn in_pause_clients_are_admitted_once_a_quorum_has_the_recovered_wal() {
     let mut scene = behind();
     scene.settings = settings("a", json!({"synchronous_mode": "quorum", "pause": true}));
     scene.memory = Memory::default();
-    let (held, memory) = scene.hold_back();
+    let (held, memory) = scene.unready();
     assert!(held.is_some());
     scene.memory = memory;
-    assert!(scene.hold_back().0.is_some(), "nobody has it yet");
+    assert!(scene.unready().0.is_some(), "nobody has it yet");
     scene.sample().wal_senders = vec![sender("c", 100)];
-    assert_eq!(scene.hold_back().0, None);
+    assert_eq!(scene.unready().0, None);
 }
 
 #[test]
@@ -206,11 +206,11 @@ fn an_agent_that_is_restarted_during_crash_recovery_holds_clients_back() {
         ..Memory::default()
     };
     let open = std::mem::replace(&mut scene.seen.postgres.sql, Sql::Rejecting);
-    let (held, memory) = scene.hold_back();
+    let (held, memory) = scene.unready();
     assert!(held.is_some(), "while it recovers");
     scene.memory = memory;
     scene.seen.postgres.sql = open;
-    assert!(scene.hold_back().0.is_some(), "once it is open");
+    assert!(scene.unready().0.is_some(), "once it is open");
 }
 
 /// The postmaster restarts its backends after a crash, without a job of the agent.
@@ -218,11 +218,11 @@ fn an_agent_that_is_restarted_during_crash_recovery_holds_clients_back() {
 fn a_primary_that_restarts_itself_holds_clients_back() {
     let mut scene = behind();
     let open = std::mem::replace(&mut scene.seen.postgres.sql, Sql::Rejecting);
-    let (held, memory) = scene.hold_back();
+    let (held, memory) = scene.unready();
     assert!(held.is_some(), "while it recovers");
     scene.memory = memory;
     scene.seen.postgres.sql = open;
-    assert!(scene.hold_back().0.is_some(), "once it is open");
+    assert!(scene.unready().0.is_some(), "once it is open");
 }
 
 // --- who is told that we take writes -----------------------------------------------------------------
@@ -316,14 +316,14 @@ fn the_next_timeline_is_above_every_number_that_is_known() {
 }
 
 /// Guarantee S4: `/record` was deleted and every former leader was restarted, but the epoch
-/// (leadership number) must still grow.
+/// must still grow.
 #[test]
 fn a_known_epoch_is_never_reused() {
     let record = r#"{"v":1,"epoch":7,"owner":"b","session":"g","seq":1,"state":"released","l_ms":8000,"w_ms":9000,"members":["a","b","c"]}"#;
     let seen = leader(json!({})).key("record", record);
-    let promise = r#"{"v":1,"epoch":6,"wal_epoch":6,"timeline":1,"lsn":9}"#;
-    let promised = leader(json!({})).key("fence/c", promise);
-    for (mut scene, highest) in [(seen, 7), (promised, 6)] {
+    let cut_off = r#"{"v":1,"epoch":6,"wal_epoch":6,"timeline":1,"lsn":9}"#;
+    let disconnected = leader(json!({})).key("fence/c", cut_off);
+    for (mut scene, highest) in [(seen, 7), (disconnected, 6)] {
         scene.seen.dcs.view = Some(scene.view());
         let (_, memory) = decide(&scene.seen, &scene.memory, &scene.settings);
         let mut later = leader(json!({}));
@@ -359,7 +359,7 @@ fn any_standby_confirms_recovered_wal_if_the_names_are_an_asterisk() {
         .memory
         .recovered
         .target(crate::wal::Lsn(100), scene.seen.now);
-    assert_eq!(scene.hold_back().0, None);
+    assert_eq!(scene.unready().0, None);
 }
 
 #[test]
@@ -390,7 +390,7 @@ fn waiting_for_standbys_after_a_promotion_is_not_blamed_on_strict_mode() {
 #[test]
 fn a_restart_keeps_the_standbys_of_a_sync_key_that_is_not_deleted_yet() {
     let mut scene = leader(json!({})).synchronous("a", "b", 0, "b");
-    scene.seen.wishes.restart = serde_json::from_value(json!({"id": 1})).expect("a request");
+    scene.seen.requests.restart = serde_json::from_value(json!({"id": 1})).expect("a request");
     let restarts = |scene: &Fixture| {
         scene
             .decide()
@@ -411,7 +411,7 @@ fn a_recovery_between_two_samples_fails_the_health_check() {
     scene.sample().wal_senders.clear();
     for (pid, fails) in [(8, false), (8, false), (9, true)] {
         scene.sample().checkpointer = Some(pid);
-        let (why, memory) = scene.hold_back();
+        let (why, memory) = scene.unready();
         assert_eq!(why.is_some(), fails, "{pid}");
         scene.memory = memory;
     }

@@ -93,10 +93,12 @@ pub fn take_note(cx: &mut Context) {
         preparation.wanted_at = cx.seen.now;
     }
     let lapses = preparation.wanted_at + LAPSE;
-    let wishes = &cx.seen.wishes;
+    let requests = &cx.seen.requests;
     let requested = match preparation.change {
         PlannedChange::Switchover => cx.memory.candidate().is_some() && cx.request().is_some(),
-        PlannedChange::Restart => wishes.restart.is_some() || wishes.scheduled_restart.is_some(),
+        PlannedChange::Restart => {
+            requests.restart.is_some() || requests.scheduled_restart.is_some()
+        }
         PlannedChange::Stop => true,
     };
     if requested && cx.seen.job.is_none() && cx.tenure().is_some() && cx.seen.now < lapses {
@@ -124,7 +126,7 @@ fn advance(cx: &mut Context, preparation: &mut Preparation, once: bool) -> bool 
     cx.wake_in(peers::FIRST_RESULTS);
     if preparation.ready_at.is_none() {
         let stops = preparation.change == PlannedChange::Stop;
-        let urgency = cx.seen.wishes.urgency;
+        let urgency = cx.seen.requests.urgency;
         let is_late = stops
             && urgency == Urgency::Unknown
             && cx.seen.now.since(preparation.since) >= UNAWAITED_LIMIT;

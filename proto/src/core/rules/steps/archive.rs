@@ -55,5 +55,5 @@ fn is_off(cx: &Context) -> bool {
 
 /// Whether the configuration must be written again for that reason. A cut-off keeps the archive off anyway.
 pub fn must_change(cx: &Context) -> bool {
-    cx.seen.postgres.promised.is_none() && is_off(cx) != cx.archive_off
+    cx.seen.postgres.cut_off_epoch.is_none() && is_off(cx) != cx.archive_off
 }

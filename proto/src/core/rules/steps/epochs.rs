@@ -1,27 +1,27 @@
-//! Tracks the known epochs (leadership numbers), and prepares the claim of the next one.
+//! Tracks the known epochs, and prepares the claim of the next one.
 
 use super::peers;
 use crate::core::judge::{protocol, transactions};
 use crate::core::rules::context::Context;
 use crate::ids::{Epoch, MemberName};
 
-/// Remembers the highest epoch (leadership number), so that epochs grow even after `/record` is
+/// Remembers the highest epoch, so that epochs grow even after `/record` is
 /// deleted (guarantee S4). Otherwise a standby's disconnection from an old primary could count
 /// against a later one.
 pub fn note_epoch(cx: &mut Context) {
     let Some(view) = cx.view() else { return };
     let record = view.record.iter().map(|entry| entry.record.epoch);
-    let promised = view.fences.values().map(|fence| fence.promise.epoch);
-    let highest = record.chain(promised).max().unwrap_or_default();
+    let cut_off_epochs = view.fences.values().map(|fence| fence.cut_off.epoch);
+    let highest = record.chain(cut_off_epochs).max().unwrap_or_default();
     cx.memory.epoch_seen = cx.memory.epoch_seen.max(highest);
 }
 
-/// The highest epoch (leadership number) that we know from etcd, from our disk, or from having led.
+/// The highest epoch that we know from etcd, from our disk, or from having led.
 pub fn highest_epoch(cx: &Context) -> Epoch {
     let known = [
         Some(cx.memory.epoch_seen),
         Some(cx.seen.postgres.wal_epoch),
-        cx.seen.postgres.promised.and_then(Epoch::known),
+        cx.seen.postgres.cut_off_epoch.and_then(Epoch::known),
         cx.seen.dcs.held.map(|held| held.epoch),
         cx.seen.guardian.armed.map(|armed| armed.epoch),
         Some(cx.seen.guardian.epoch),
@@ -30,7 +30,7 @@ pub fn highest_epoch(cx: &Context) -> Epoch {
     known.into_iter().flatten().max().unwrap_or_default()
 }
 
-/// The highest epoch (leadership number) that another member has reported. Version 0.1.0 may report
+/// The highest epoch that another member has reported. Version 0.1.0 may report
 /// [`Epoch::UNKNOWN`].
 fn told_epoch(cx: &Context) -> Epoch {
     let told = peers::numbers_in_use(cx).filter_map(|(epoch, _)| epoch.known());

@@ -31,7 +31,7 @@ pub fn expired<'a>(cx: &mut Context<'a>) -> Option<(&'a FailoverRecord, String)>
         Lock::Mine(_) if prepared && cx.is_closed() => {
             String::from("the primary has failed during the preparation")
         }
-        Lock::Mine(_) if prepared && cx.seen.wishes.shutdown => {
+        Lock::Mine(_) if prepared && cx.seen.requests.shutdown => {
             String::from("the leader's agent is shutting down")
         }
         Lock::Mine(_) | Lock::Inherited

@@ -103,7 +103,7 @@ pub fn is_outdated(cx: &Context) -> bool {
     let Some(view) = cx.view() else { return false };
     let own = cx.sample().and_then(|sample| sample.timeline);
     // An unreadable state file may have recorded any epoch.
-    let on_disk = cx.seen.postgres.promised.unwrap_or_default();
+    let on_disk = cx.seen.postgres.cut_off_epoch.unwrap_or_default();
     cx.memory.etcd.outdated.is_some()
         || is_reported(cx)
         || is_later(view, epochs::highest_epoch(cx).max(on_disk), own)
@@ -127,7 +127,7 @@ fn is_reported(cx: &Context) -> bool {
 }
 
 /// Whether this epoch and timeline show a leader that etcd does not know. Both must be newer: a
-/// timeline alone may come from a manual promotion, and an epoch (leadership number) alone from
+/// timeline alone may come from a manual promotion, and an epoch alone from
 /// another cluster whose backup was restored here.
 fn is_later(view: &ClusterView, epoch: Epoch, timeline: Option<Timeline>) -> bool {
     let record = view.record.as_ref().filter(|_| tenure::is_native(view));

@@ -138,10 +138,10 @@ pub fn leaders_timeline(cx: &Context) -> Option<Timeline> {
 }
 
 pub fn failsafe_active(cx: &Context) -> bool {
-    let promised = cx.seen.failsafe_caller.as_ref().is_some_and(|caller| {
+    let has_granted = cx.seen.failsafe_caller.as_ref().is_some_and(|caller| {
         cx.seen.now < caller.until(cx.settings.cluster.timing.ttl()) && !cx.seen.dcs.confirmed
     });
-    promised
+    has_granted
         || (cx
             .memory
             .leading

@@ -85,11 +85,11 @@ pub fn change(cx: &mut Context, source: Source) {
 }
 
 /// Restarts the server in its current role. `wish` is the id of the operator's request.
-pub fn restart(cx: &mut Context, source: Source, timeout: Duration, wish: Option<u64>) {
+pub fn restart(cx: &mut Context, source: Source, timeout: Duration, request: Option<u64>) {
     let follow = resolve(cx, source);
     cx.start(Job::Restart {
         timeout,
-        wish,
+        request,
         follow,
     });
 }
@@ -124,14 +124,14 @@ pub fn reinitialize(
     source: Upstream,
     leader: &MemberName,
     basebackup_only: bool,
-    wish: Option<u64>,
+    request: Option<u64>,
 ) {
     let follow = target(cx, leader);
     cx.start(Job::Reinitialize {
         source,
         follow,
         basebackup_only,
-        wish,
+        request,
     });
 }
 

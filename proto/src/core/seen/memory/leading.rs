@@ -24,7 +24,7 @@ impl Leading {
         self.last_primary
     }
 
-    /// The last epoch (leadership number) in which this member led.
+    /// The last epoch in which this member led.
     pub fn led(&self) -> Option<Led> {
         self.led
     }
@@ -77,27 +77,29 @@ impl Leading {
 #[serde(default)]
 pub struct Recovered {
     /// The WAL position that a quorum must reach; [`Lsn::NONE`] while it is not known.
-    hold_until: Option<Lsn>,
+    #[serde(rename = "hold_until")]
+    unready_until: Option<Lsn>,
     /// When the primary began to wait for its standbys to reach `hold_until`.
-    hold_since: Option<MonoTime>,
+    #[serde(rename = "hold_since")]
+    unready_since: Option<MonoTime>,
 }
 
 impl Recovered {
     /// Notes a recovery, whose end of WAL is not known yet.
     pub fn begin(&mut self) {
-        self.hold_until = Some(Lsn::NONE);
+        self.unready_until = Some(Lsn::NONE);
     }
 
     /// Whether recovered WAL may still be missing on the standbys.
     pub fn waits(&self) -> bool {
-        self.hold_until.is_some()
+        self.unready_until.is_some()
     }
 
     /// The position that a quorum must reach, which is the first `flushed` after the recovery, and when the wait began.
     pub fn target(&mut self, flushed: Lsn, now: MonoTime) -> Option<(Lsn, MonoTime)> {
-        let target = self.hold_until?.some().unwrap_or(flushed);
-        self.hold_until = target.some();
-        Some((target, *self.hold_since.get_or_insert(now)))
+        let target = self.unready_until?.some().unwrap_or(flushed);
+        self.unready_until = target.some();
+        Some((target, *self.unready_since.get_or_insert(now)))
     }
 }
 

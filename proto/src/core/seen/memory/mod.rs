@@ -70,7 +70,7 @@ pub struct Memory {
     pub seen_job: Option<JobId>,
     /// The leader and the members, as of the last time that the cluster had a leader.
     pub last_locked: Option<Arc<LastLocked>>,
-    /// The highest epoch (leadership number) seen in etcd. It is remembered because `/record` may be deleted manually.
+    /// The highest epoch seen in etcd. It is remembered because `/record` may be deleted manually.
     #[serde(default)]
     pub epoch_seen: Epoch,
     /// What shows that etcd was restored from a backup.

@@ -9,7 +9,8 @@ pub struct Suspicion {
     /// Since when the leader has been suspected without a break.
     since: Option<MonoTime>,
     /// When this standby decided to disconnect from the leader of this epoch.
-    promised_at: Option<MonoTime>,
+    #[serde(rename = "promised_at")]
+    cut_off_at: Option<MonoTime>,
     /// Since when enough standbys have been disconnected from the old leader for a takeover.
     quorum_since: Option<MonoTime>,
 }
@@ -27,12 +28,12 @@ impl Suspicion {
 
     /// Notes that a cut-off is ordered.
     pub fn cuts_off(&mut self, now: MonoTime) {
-        self.promised_at = Some(now);
+        self.cut_off_at = Some(now);
     }
 
     /// When the cut-off was ordered, or when a restarted agent first found it on disk.
     pub fn cut_off_since(&mut self, now: MonoTime) -> MonoTime {
-        *self.promised_at.get_or_insert(now)
+        *self.cut_off_at.get_or_insert(now)
     }
 
     /// Notes that there are enough cut-offs for a takeover, and returns since when.

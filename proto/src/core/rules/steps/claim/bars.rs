@@ -4,7 +4,7 @@ use crate::core::judge::{election::Verdict, failsafe};
 use crate::core::reason::{Cause, Reason};
 use crate::core::rules::context::Context;
 use crate::core::rules::steps::{epochs, outdated};
-use crate::core::seen::TimePromised;
+use crate::core::seen::StoredGrant;
 use crate::dcs::ClusterView;
 use crate::dcs::RecordState;
 use crate::time::MonoTime;
@@ -74,13 +74,13 @@ fn forbidden(cause: Option<Cause>, why: &str) -> Reason {
 /// can have received a grant, and it releases the lock only when PostgreSQL cannot write (guarantee
 /// S10). A missing `/leader` does not end the grant, since the key may merely have expired. Nor
 /// does a released `/record` that is older than our WAL, because it comes from a backup of etcd.
-pub fn promised_time(cx: &mut Context) -> Option<Reason> {
+pub fn open_grant(cx: &mut Context) -> Option<Reason> {
     let record = cx.view()?.record.as_ref().map(|entry| &entry.record);
     let known = cx.seen.postgres.wal_epoch;
     if record.is_some_and(|r| r.state == RecordState::Released && r.epoch >= known) {
         return None;
     }
-    let until = promised_until(cx)?;
+    let until = granted_until(cx)?;
     if cx.seen.now >= until {
         return None;
     }
@@ -94,15 +94,15 @@ pub fn promised_time(cx: &mut Context) -> Option<Reason> {
 /// what was granted before the agent's restart, assume a grant at the restart, unless this server
 /// was the primary. If `failsafe_mode` is not set, grants need not be stored: see
 /// [`failsafe::terms`](crate::core::judge::failsafe::terms).
-pub fn promised_until(cx: &Context) -> Option<MonoTime> {
+pub fn granted_until(cx: &Context) -> Option<MonoTime> {
     let ttl = cx.settings.cluster.timing.ttl();
     let asked = cx.seen.failsafe_caller.as_ref();
     let chosen = cx.settings.cluster.failsafe_mode == Some(true);
-    let earlier = match cx.seen.postgres.time_promised {
-        TimePromised::Nothing => None,
-        TimePromised::At(at) => Some(at),
-        TimePromised::Unknown if chosen && !cx.memory.leading.last_primary() => cx.memory.began,
-        TimePromised::Unknown => None,
+    let earlier = match cx.seen.postgres.stored_grant {
+        StoredGrant::Nothing => None,
+        StoredGrant::At(at) => Some(at),
+        StoredGrant::Unknown if chosen && !cx.memory.leading.last_primary() => cx.memory.began,
+        StoredGrant::Unknown => None,
     };
     let asked = asked.map(|caller| caller.until(ttl));
     asked.max(earlier.map(|at| at + ttl))

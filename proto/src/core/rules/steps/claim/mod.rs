@@ -4,7 +4,7 @@
 mod bars;
 pub mod evidence;
 
-pub use bars::{not_allowed, promised_until};
+pub use bars::{granted_until, not_allowed};
 pub use evidence::{Complete, Excluded};
 
 use self::evidence::Exclusion;
@@ -45,7 +45,7 @@ pub fn admit(cx: &mut Context, Excluded(why): Excluded) -> Result<Admitted, Reas
         // Nothing is fenced in pause.
         (bars::cannot_fence, cx.paused()),
         // This applies in pause, too, because a leader without etcd does not know of the pause.
-        (bars::promised_time, false),
+        (bars::open_grant, false),
         // In pause no primary stops at the end of its lease, so waiting for that would prove nothing.
         (bars::unknown_cluster, cx.paused()),
         (

@@ -77,7 +77,7 @@ pub(super) fn request(cx: &mut Context, tenure: &Tenure) {
         cx.push(Action::AskFailsafe {
             peers,
             slots,
-            hold: terms.hold,
+            grant_length: terms.grant_length,
         });
     }
     cx.wake_in(pause.min(Duration::from_secs(1)));

@@ -68,7 +68,7 @@ pub fn depose(cx: &mut Context) -> Reason {
 /// A primary that lost the lock before it saw the pause keeps its deadline: its successor relies on that.
 fn paused(cx: &mut Context, server: Exposure) {
     let ours = matches!(cx.lock, Lock::Mine(_) | Lock::Inherited);
-    if cx.seen.wishes.shutdown && !cx.is_stopping() {
+    if cx.seen.requests.shutdown && !cx.is_stopping() {
         // The agent may exit in this decision, so a deadline that is not confirmed yet must be cleared as well.
         deadline::clear_before_exit(cx);
     } else if ours || server == Exposure::ReadOnly {
@@ -77,7 +77,7 @@ fn paused(cx: &mut Context, server: Exposure) {
 }
 
 fn with_lock(cx: &mut Context, tenure: &Tenure, server: Exposure) -> Option<Reason> {
-    let leaves = cx.memory.stepping_down.is_some() || cx.seen.wishes.shutdown;
+    let leaves = cx.memory.stepping_down.is_some() || cx.seen.requests.shutdown;
     let writes = server == Exposure::MayWrite;
     if writes
         && cx.seen.guardian.armed.is_none()
@@ -180,5 +180,5 @@ fn demote(cx: &mut Context, why: StopReason, mode: StopMode, reason: Reason) -> 
         // The stop began in pause, and its first checkpoint may take minutes.
         cx.push(Action::Fence);
     }
-    (!cx.is_stopping() && !cx.seen.wishes.shutdown).then(|| stop::stop_for(cx, why, mode, reason))
+    (!cx.is_stopping() && !cx.seen.requests.shutdown).then(|| stop::stop_for(cx, why, mode, reason))
 }
