@@ -423,3 +423,14 @@ fn a_renamed_leader_is_recognized_by_its_address_and_its_wal() {
         assert_eq!(found, barred, "{state} {member}");
     }
 }
+
+/// `vouch_ms` bars unlisted members, so a joining member could not replace a leader that is lost before it lists it.
+#[test]
+fn a_leader_announces_nothing_until_it_has_listed_a_second_member() {
+    let announces = |listed: &[&str]| {
+        let scene = scene("node1", json!({}), json!({})).key("failsafe", Some(&list(listed)));
+        !proto::core::judge::vouching::vouched_for(&scene.s.cluster, &view(&scene)).is_zero()
+    };
+    assert!(!announces(&["node1"]));
+    assert!(announces(&["node1", "node2"]));
+}

@@ -124,7 +124,10 @@ pub fn heartbeat_every(config: &ClusterConfig, every: Duration) -> Duration {
 /// an expired `/leader` without any extra wait.
 pub fn vouched_for(config: &ClusterConfig, view: &ClusterView) -> Duration {
     let on = config.failsafe_mode != Some(false) && config.native.record_lease;
-    match on && view.members.len() > 1 {
+    // The value also bars unlisted members, which is needless while the leader would stop without etcd.
+    let may_continue =
+        config.failsafe_mode == Some(true) || super::failsafe::listed(view).nth(1).is_some();
+    match on && may_continue && view.members.len() > 1 {
         true => config.timing.loop_wait().min(CHECK_EVERY_MAX),
         false => Duration::ZERO,
     }
