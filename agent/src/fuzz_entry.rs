@@ -17,8 +17,8 @@ use garden_config::generate::dsn;
 use garden_config::{AgentConfig, LogConfig};
 use garden_ctl::console;
 use garden_guardian::proc::Process;
+use garden_report::rest::stamp::Stamp;
 use proto::core::seen::{PeerStatus, Upstream};
-use proto::rest::stamp::Stamp;
 use proto::wal::Lsn;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -128,7 +128,7 @@ pub fn log_line(config: &LogConfig, message: &str) -> (String, Vec<String>) {
 /// Parses `text` as the journals of two members. Returns the number of steps and the duration of the last leader
 /// change.
 pub fn last_change(text: &str) -> Option<(usize, String)> {
-    use proto::overview::change::{last_change, parse};
+    use garden_report::overview::change::{last_change, parse};
     let change = last_change(parse(text, "asked"))?;
     Some((change.steps.len(), garden_ctl::timeline::told(&change)))
 }

@@ -5,10 +5,10 @@
 //! left out and counted. The newest entries are kept in memory for the REST API, and read from the
 //! files when the agent starts.
 
+use garden_report::overview::evidence::Evidence;
+use garden_report::overview::silence::Silence;
 use proto::config::Settings;
 use proto::core::{Decision, Memory, Observation};
-use proto::overview::evidence::Evidence;
-use proto::overview::silence::Silence;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions, Permissions};

@@ -11,7 +11,8 @@
 //! 3. [`core`]: one function from an observation to a decision. Its module `reason` lists every rule.
 //! 4. [`lease`]: how the leader's lease is extended between decisions.
 //! 5. [`fence`]: the state machine of the guardian.
-//! 6. [`rest`], [`metrics`], [`overview`], [`cluster_table`] and [`lost`]: what is reported to clients and operators.
+//!
+//! What is reported to clients and operators is in `garden-report`.
 //!
 //! # Terms
 //!
@@ -23,7 +24,7 @@
 //! | tenure, epoch | One period of leadership, and its number in the lease record. |
 //! | takeover wait | How long the lease record must remain unchanged before another member may claim it. |
 //! | quiet record | A lease record that is rarely rewritten. A member must *challenge* it to start the takeover wait. |
-//! | cut-off | A standby has disconnected from the old leader and recorded that (`Promise` in type names). |
+//! | cut-off | A standby has disconnected from the old leader and recorded that. |
 //! | failsafe grant | A member's agreement not to take over for a time, given to a leader that cannot reach etcd. |
 //! | job, task | A long operation on PostgreSQL, one at a time; a short operation, one of each kind at a time. |
 //! | lineage | A server's system identifier and timeline history. |
@@ -31,17 +32,12 @@
 //! In comments, "we" is the local member. Numbers such as S3 and L1 refer to `docs/explanation/guarantees.md`.
 
 pub mod archive;
-pub mod cluster_table;
 pub mod config;
 pub mod core;
 pub mod dcs;
 pub mod fence;
 pub mod ids;
 pub mod lease;
-pub mod lost;
-pub mod metrics;
-pub mod overview;
-pub mod rest;
 pub mod time;
 pub mod units;
 pub mod version;

@@ -4,7 +4,7 @@
 //! This crate is a client of etcd, of the members' REST API and of PostgreSQL. It is not a separate
 //! program: the `garden-agent` executable calls [`main`]. It takes no part in elections, and it
 //! does not judge the cluster itself: failover forecasts and reports on lost commits come from
-//! [`proto::overview`]. The command line and the output are stable; the Rust API is not.
+//! [`garden_report::overview`]. The command line and the output are stable; the Rust API is not.
 //!
 //! | modules | purpose |
 //! |---|---|

@@ -11,11 +11,11 @@ use garden_client::http::{
 };
 use garden_client::tls::TlsError;
 use garden_config::CtlConfig;
+use garden_report::rest::json::to_text;
 use hyper::{Method, StatusCode};
 use proto::core::seen::{Host, PeerAnswer, PeerStatus, Refusal};
 use proto::ids::{Epoch, MemberName};
 use proto::lease::peer::{Cluster, Identity};
-use proto::rest::json::to_text;
 use proto::time::MonoTime;
 use proto::wal::{Lsn, Timeline};
 use serde_json::{Map, Value, json};

@@ -3,9 +3,9 @@
 use super::record::Record;
 use garden_config::LogConfig;
 use garden_config::value::python_text;
+use garden_report::rest::json::to_text;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use proto::rest::json::to_text;
 use serde_json::{Map, Value};
 use std::path::Path;
 

@@ -41,6 +41,7 @@ use crate::postgres::observe::waits::Waiting;
 use crate::postgres::{PgContext, PgEvent, Postgres};
 use crate::rest::{ReplyTo, RestHandle, RestRequest};
 use garden_config::{AgentConfig, Loader, LocalConfig};
+use garden_report::rest::Published;
 use proto::config::{ClusterConfig, Settings};
 use proto::core::decision::LogLevel;
 use proto::core::seen::{OldStore, PeerAnswer, Task, TaskResult};
@@ -49,7 +50,6 @@ use proto::ids::{JobId, MemberName};
 use proto::lease::holder::{Claim, Holder};
 use proto::lease::peer::Grant;
 use proto::lease::trust::Trust;
-use proto::rest::Published;
 use proto::time::{MonoTime, WallTime};
 use proto::wal::Lsn;
 use serde_json::{Map, Value};
@@ -207,7 +207,7 @@ struct Member {
     /// Remarks about the configuration that were logged already.
     noted: BTreeSet<String>,
     state_log: state_log::StateLog,
-    silence: proto::overview::silence::Silence,
+    silence: garden_report::overview::silence::Silence,
     /// For queries to PostgreSQL that bypass the task that manages PostgreSQL, such as diagnostics
     /// for the log.
     context: PgContext,

@@ -3,9 +3,9 @@
 use super::Member;
 use crate::clock;
 use crate::rest::{RestRequest, RestState};
+use garden_report::rest::Published;
 use proto::core::reason::{Cause, Diagnosis};
 use proto::core::{Decision, Reason};
-use proto::rest::Published;
 use proto::time::MonoTime;
 use std::sync::Arc;
 use tokio::sync::mpsc;

@@ -4,12 +4,12 @@
 
 use super::{Member, moment};
 use crate::rest::{ReplyTo, RestRequest};
+use garden_report::rest::RestartBody;
 use proto::core::decision::{OperatorRequest, RequestOutcome};
 use proto::core::seen::{
     FailsafeCaller, Job, Process, RequestedReinit, RequestedRestart, ScheduledRestart, Sql,
 };
 use proto::dcs::{ClusterView, PlannedChange};
-use proto::rest::RestartBody;
 
 impl Member {
     pub(super) fn rest_request(&mut self, request: RestRequest) {

@@ -3,7 +3,7 @@
 use super::profile::session;
 use crate::postgres::PgContext;
 use crate::postgres::jobs::archive;
-use proto::rest::preflight::{Problem, Topic};
+use garden_report::rest::preflight::{Problem, Topic};
 use std::os::unix::fs::DirBuilderExt;
 use tokio_util::sync::CancellationToken;
 

@@ -3,9 +3,9 @@
 use crate::postgres::context::PgContext;
 use garden_config::value::shell_words;
 use garden_config::{PostgresConfig, ReplicaMethod};
+use garden_report::rest::preflight::{Problem, Topic};
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
-use proto::rest::preflight::{Problem, Topic};
 use std::path::Path;
 
 /// Checks the directories and programs. Does blocking I/O.

@@ -3,7 +3,7 @@
 use super::profile::{session, texts};
 use crate::postgres::PgContext;
 use crate::postgres::connect::user_of;
-use proto::rest::preflight::{Problem, Topic};
+use garden_report::rest::preflight::{Problem, Topic};
 
 /// Each query returns one sentence for each problem.
 const ALWAYS: [&str; 3] = [

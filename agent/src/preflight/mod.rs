@@ -14,8 +14,8 @@ use crate::postgres::jobs::would_start::libraries;
 use garden_client::disk;
 use garden_config::secret::Secret;
 use garden_config::{AgentConfig, Loader};
-use proto::rest::preflight::Problem;
-use proto::rest::preflight::Topic;
+use garden_report::rest::preflight::Problem;
+use garden_report::rest::preflight::Topic;
 use std::time::Duration;
 
 /// Timeout of each check that queries the server, including the login.

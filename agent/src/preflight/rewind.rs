@@ -6,7 +6,7 @@ use crate::postgres::connect::{self, user_of};
 use crate::postgres::context::PgContext;
 use crate::postgres::jobs::rewind::REWIND_FUNCTIONS;
 use garden_config::{Credentials, PostgresConfig};
-use proto::rest::preflight::{Problem, Topic};
+use garden_report::rest::preflight::{Problem, Topic};
 use std::path::Path;
 use tokio_postgres::{Client, Error};
 

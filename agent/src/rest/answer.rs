@@ -10,7 +10,7 @@ use axum::http::header::{
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use garden_config::RestApiConfig;
-use proto::rest::requests::Reply;
+use garden_report::rest::requests::Reply;
 use std::sync::Arc;
 
 /// The response to a request.

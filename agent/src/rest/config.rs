@@ -6,9 +6,9 @@ use super::shared::Shared;
 use axum::extract::State;
 use garden_config::merge::{patch as merge, same_map};
 use garden_config::rules;
+use garden_report::rest::json::to_text;
 use proto::dcs::txn::TxnOutcome;
 use proto::dcs::{ClusterView, Compare, ConfigRecord, Key, Op, Txn};
-use proto::rest::json::to_text;
 use serde_json::{Map, Value};
 use std::sync::Arc;
 

@@ -4,11 +4,11 @@ use super::RestRequest;
 use super::answer::Answer;
 use super::shared::Shared;
 use axum::extract::State;
-use proto::rest::json::to_text;
+use garden_report::rest::json::to_text;
 use serde_json::json;
 use std::sync::Arc;
 
-/// `GET /garden/lost`: the reports on this member's discarded WAL ([`proto::lost::Tail`]).
+/// `GET /garden/lost`: the reports on this member's discarded WAL ([`garden_report::lost::Tail`]).
 pub(super) async fn list(State(shared): State<Arc<Shared>>) -> Answer {
     Answer::json(200, to_text(&json!(shared.state.postgres.lost.tails())))
 }

@@ -6,9 +6,9 @@
 
 use super::shared::Shared;
 use crate::clock;
+use garden_report::lost::Tail;
+use garden_report::overview::{change, receipt};
 use proto::dcs::ClusterView;
-use proto::lost::Tail;
-use proto::overview::{change, receipt};
 use proto::time::MonoTime;
 use proto::wal::{Lsn, Timeline};
 use std::collections::BTreeMap;

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  socket ─▶ conversation ─▶ routes ─▶ access ─▶ read | config | jobs | handover ─▶ Answer ─▶ answer
-//!            TLS, limits     axum's    may the   what to say (rules: proto::rest)           headers
+//!            TLS, limits     axum's    may the   what to say (rules: garden_report::rest)           headers
 //!            lenient_http    router    caller?
 //! ```
 //!
@@ -47,8 +47,8 @@ pub use store::{Store, StoreFuture};
 use crate::lease::peers::Peers;
 use crate::postgres::PgContext;
 use garden_config::AgentConfig;
+use garden_report::rest::{Published, RestartBody};
 use proto::core::seen::FailsafeCaller;
-use proto::rest::{Published, RestartBody};
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot, watch};
 

@@ -5,8 +5,8 @@ use super::answer::Answer;
 use super::routes::{BodyRule, Operation, Operations};
 use axum::extract::Extension;
 use axum::http::StatusCode;
-use proto::rest::health;
-use proto::rest::json::to_text;
+use garden_report::rest::health;
+use garden_report::rest::json::to_text;
 use serde_json::{Map, Value, json};
 
 /// `GET /openapi.json`.

@@ -4,7 +4,7 @@ use super::answer::Answer;
 use super::extract::Parameters;
 use super::shared::Shared;
 use axum::extract::State;
-use proto::rest::profile::Profile;
+use garden_report::rest::profile::Profile;
 use std::sync::Arc;
 use std::time::Duration;
 

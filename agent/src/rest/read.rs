@@ -13,18 +13,18 @@ use crate::postgres::PgContext;
 use crate::postgres::conf::guc;
 use axum::extract::State;
 use axum::http::{HeaderMap, Method};
+use garden_report::metrics as metrics_of;
+use garden_report::rest::cluster::history_document;
+use garden_report::rest::health::{alive, passes_soon, ready, verdict};
+use garden_report::rest::json::to_text;
+use garden_report::rest::records as records_of;
+use garden_report::rest::status::sample;
+use garden_report::rest::{Published, Query, cluster_document, status_document};
 use proto::config::ClusterConfig;
 use proto::core::judge::slots::{SlotInput, owner};
 use proto::core::reason::advice;
 use proto::core::seen::SlotRow;
 use proto::dcs::ConfigRecord;
-use proto::metrics as metrics_of;
-use proto::rest::cluster::history_document;
-use proto::rest::health::{alive, passes_soon, ready, verdict};
-use proto::rest::json::to_text;
-use proto::rest::records as records_of;
-use proto::rest::status::sample;
-use proto::rest::{Published, Query, cluster_document, status_document};
 use proto::time::MonoTime;
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
@@ -235,7 +235,7 @@ pub(super) async fn garden_document(shared: &Shared, published: &Published) -> V
         "overridden": Some(&config.overrides.differing).filter(|keys| !keys.is_empty()),
         "unread_rules": Some(&config.unread_rules).filter(|keys| !keys.is_empty()),
         "newer_postgres": newer_postgres,
-        "slots": slots(published), "standby_flush_lsn": proto::rest::live::standby_flush_lsn(published),
+        "slots": slots(published), "standby_flush_lsn": garden_report::rest::live::standby_flush_lsn(published),
         "target_timeline": sample(published).and_then(|sample| sample.target_timeline),
         "trouble": published.trouble,
         "commits_wait_seconds": published.unconfirmed.seconds(&published.postgres),

@@ -1,5 +1,5 @@
 //! Which handler a request goes to: the method and the first segment of the path decide. Each operation is listed here
-//! once, with everything that the OpenAPI document says about it. Health checks are in `proto::rest::health`.
+//! once, with everything that the OpenAPI document says about it. Health checks are in `garden_report::rest::health`.
 
 use super::access::{self, Access, Gate};
 use super::answer::{self, Answer};

@@ -45,7 +45,9 @@ fn dependencies(crate_dir: &str) -> BTreeSet<String> {
 
 #[test]
 fn proto_depends_on_plain_data_only() {
-    let names = dependencies("proto");
+    let mut names = dependencies("proto");
+    names.extend(dependencies("proto/report"));
+    names.remove("proto");
     let more: Vec<String> = names
         .into_iter()
         .filter(|name| !PROTO_DEPENDENCIES.contains(&name.as_str()))
@@ -56,11 +58,11 @@ fn proto_depends_on_plain_data_only() {
 #[test]
 fn proto_reads_no_clock_no_file_and_no_environment() {
     let mut found = Vec::new();
-    let sources = root().join("proto/src");
+    let sources = ["proto/src", "proto/report/src"].map(|dir| root().join(dir));
     let is_test = |part: &std::ffi::OsStr| part == "tests" || part == "tests.rs";
     for path in files(&["rs"]) {
         // Tests may use everything.
-        if !path.starts_with(&sources) || path.iter().any(is_test) {
+        if !sources.iter().any(|dir| path.starts_with(dir)) || path.iter().any(is_test) {
             continue;
         }
         let text = read(&path);

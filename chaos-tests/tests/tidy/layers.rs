@@ -7,8 +7,9 @@ use std::path::Path;
 /// The layers, the lowest one first.
 const LAYERS: [&str; 5] = ["seen", "judge", "reason", "decision", "rules"];
 
-const SHIPPED: [&str; 6] = [
+const SHIPPED: [&str; 7] = [
     "proto/src",
+    "proto/report/src",
     "agent/src",
     "agent/client/src",
     "agent/config/src",

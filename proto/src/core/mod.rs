@@ -24,3 +24,6 @@ pub use reason::Reason;
 pub use rules::decide::decide;
 pub use rules::invariants::{Violation, check};
 pub use seen::{Memory, Observation};
+
+#[cfg(test)]
+pub(crate) use rules::fixture::settings;

@@ -171,9 +171,13 @@ impl Grant {
 mod tests {
     use super::super::fixture::second;
     use super::*;
-    use crate::rest::fixture::{object, replica};
+    use crate::core::settings;
     use crate::time::MonoTime;
     use serde_json::json;
+
+    fn object(value: Value) -> Map<String, Value> {
+        value.as_object().cloned().unwrap_or_default()
+    }
 
     fn cluster() -> Cluster {
         Cluster {
@@ -229,7 +233,7 @@ mod tests {
             slots: Default::default(),
             grant_length: hold_s.map(Duration::from_secs),
         };
-        let (m, s) = (Memory::default(), replica().settings);
+        let (m, s) = (Memory::default(), settings("b", json!({})));
         grant.ask(o, &m, &s, caller, moment(at, at)).is_ok()
     }
 

@@ -5,13 +5,13 @@ use crate::args::Role;
 use crate::error::{CtlError, CtlResult};
 use garden_client::etcd::EtcdClient;
 use garden_config::dynamic;
+use garden_report::overview::{EtcdState, Facts, Reports};
+use garden_report::rest::live::Heard;
+use garden_report::rest::profile::Profile;
 use proto::config::{ClusterConfig, Tags};
 use proto::dcs::txn::TxnOutcome;
 use proto::dcs::{ClusterView, MemberRecord, Snapshot, Txn};
 use proto::ids::MemberName;
-use proto::overview::{EtcdState, Facts, Reports};
-use proto::rest::live::Heard;
-use proto::rest::profile::Profile;
 use proto::time::WallTime;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -73,7 +73,7 @@ impl Cluster {
         }
     }
 
-    /// The cluster's state in the form from which [`proto::overview`] derives problems and the failover forecast.
+    /// The cluster's state in the form from which [`garden_report::overview`] derives problems and the failover forecast.
     pub fn facts(&self) -> Facts {
         let problems = self.view.config.document().map(dynamic::problems);
         let problems = problems.into_iter().flatten();

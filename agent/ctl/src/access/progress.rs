@@ -2,10 +2,10 @@
 //! written to standard error, and only on a terminal.
 
 use crate::access::session::Session;
+use garden_report::overview::progress::Progress as Copying;
 use hyper::Method;
 use proto::dcs::MemberRecord;
 use proto::ids::MemberName;
-use proto::overview::progress::Progress as Copying;
 use serde_json::Value;
 use std::io::{self, IsTerminal, Write};
 use std::pin::pin;

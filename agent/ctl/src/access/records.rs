@@ -4,9 +4,9 @@ use crate::access::cluster::Cluster;
 use crate::access::requests::ASK_LIMIT;
 use crate::access::session::Session;
 use crate::error::chain;
+use garden_report::overview::change::{self, Entry};
+use garden_report::overview::receipt::Sources;
 use proto::ids::MemberName;
-use proto::overview::change::{self, Entry};
-use proto::overview::receipt::Sources;
 use serde_json::Value;
 use std::collections::BTreeMap;
 

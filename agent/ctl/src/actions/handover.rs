@@ -10,14 +10,14 @@ use crate::reports::members;
 use crate::{say, sayn};
 use garden_client::http::{HttpError, HttpResponse};
 use garden_config::value::python_repr;
-use proto::overview::differences;
+use garden_report::overview::differences;
 
+use garden_report::rest::json::to_text;
+use garden_report::rest::stamp::Stamp;
 use proto::config::Tags;
 use proto::core::judge::failsafe;
 use proto::dcs::{FailoverRecord, Key, MemberRecord, Op, Txn};
 use proto::ids::MemberName;
-use proto::rest::json::to_text;
-use proto::rest::stamp::Stamp;
 use serde_json::{Map, Value, json};
 
 /// Whether the request is a switchover or a failover.

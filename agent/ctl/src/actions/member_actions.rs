@@ -12,10 +12,10 @@ use crate::error::{CtlError, CtlResult, chain, declined, says};
 use crate::output::console::{self, confirm, prompt};
 use crate::say;
 use clap::CommandFactory;
+use garden_report::rest::json::to_text;
+use garden_report::rest::stamp::Stamp;
 use hyper::Method;
 use proto::dcs::{Compare, FailoverRecord, Key, Op, Txn};
-use proto::rest::json::to_text;
-use proto::rest::stamp::Stamp;
 use serde_json::{Map, json};
 
 /// An agent's response when it refuses a restart, because no restart is pending any more or because

@@ -2,8 +2,8 @@
 
 use super::notes::Notes;
 use super::{Agent, Level, Patient};
+use garden_report::rest::preflight::Topic;
 use proto::core::reason::Cause;
-use proto::rest::preflight::Topic;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 

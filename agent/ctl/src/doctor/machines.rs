@@ -3,7 +3,7 @@
 
 use super::notes::Notes;
 use super::{Agent, Patient};
-use proto::overview::{Severity, problems};
+use garden_report::overview::{Severity, problems};
 
 /// Reports members whose disks cannot be written, or whose postmaster does not accept connections.
 pub fn health(patient: &Patient<'_>, notes: &mut Notes) {

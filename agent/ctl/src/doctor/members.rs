@@ -3,13 +3,13 @@
 use super::notes::Notes;
 use super::{Agent, Finding, Level, Patient};
 use crate::access::order::{self, First};
+use garden_report::overview::{Forecast, Loss, forecast, problems, verdict};
+use garden_report::rest::cluster::is_promoting;
+use garden_report::rest::live::SILENT;
 use proto::config::Tags;
 use proto::core::reason::Cause;
 use proto::dcs::{MemberRecord, RecordEntry, RecordState};
 use proto::ids::{Epoch, MemberName};
-use proto::overview::{Forecast, Loss, forecast, problems, verdict};
-use proto::rest::cluster::is_promoting;
-use proto::rest::live::SILENT;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -403,7 +403,7 @@ pub fn schedules(patient: &Patient<'_>, notes: &mut Notes) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proto::overview::Blocker;
+    use garden_report::overview::Blocker;
     use proto::wal::Timeline;
 
     #[test]

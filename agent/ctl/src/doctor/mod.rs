@@ -35,12 +35,12 @@ use crate::output::table::{Column, Empty, Sheet};
 use crate::output::terminal::{Screen, Tone};
 use crate::{say, sayn};
 use certificates::Certificate;
+use garden_report::overview::receipt::{self, Receipt};
+use garden_report::rest::preflight::Problem;
 use proto::core::reason::Cause;
 use proto::core::reason::with_advice;
 use proto::dcs::RecordState;
 use proto::ids::MemberName;
-use proto::overview::receipt::{self, Receipt};
-use proto::rest::preflight::Problem;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
@@ -158,8 +158,11 @@ impl Patient<'_> {
         let Agent::Answers(documents) = self.agents.get(name)? else {
             return None;
         };
-        let (reason, advice) =
-            proto::overview::problems::decision(&self.cluster.scope, name, &documents.garden)?;
+        let (reason, advice) = garden_report::overview::problems::decision(
+            &self.cluster.scope,
+            name,
+            &documents.garden,
+        )?;
         advice.map(|advice| with_advice(reason, Some(&advice)))
     }
 }

@@ -2,7 +2,7 @@
 
 use super::notes::Notes;
 use super::{Agent, Level, Patient};
-use proto::rest::preflight::Topic;
+use garden_report::rest::preflight::Topic;
 use std::collections::BTreeMap;
 
 /// One finding for each problem, with all members that have it.

@@ -3,7 +3,7 @@
 use super::notes::Notes;
 use super::{Agent, Level, Patient};
 use crate::keys::edit::slips;
-use proto::cluster_table::identity;
+use garden_report::cluster_table::identity;
 use proto::core::judge::failsafe;
 use proto::dcs::{ConfigRecord, Initialize};
 use serde_json::Value;

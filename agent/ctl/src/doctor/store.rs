@@ -4,8 +4,8 @@ use super::notes::Notes;
 use super::{Agent, Level, Patient};
 use crate::access::cluster::Cluster;
 use garden_client::etcd::{EtcdMember, EtcdStatus, NoStatus, REVISIONS_MAX};
+use garden_report::overview::problems::lacks_etcd;
 use proto::ids::Revision;
-use proto::overview::problems::lacks_etcd;
 use proto::wal::megabytes;
 use std::time::Duration;
 

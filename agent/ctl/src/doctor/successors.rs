@@ -2,8 +2,8 @@
 
 use super::notes::Notes;
 use super::{Agent, Level, Patient};
-use proto::overview::differences::{self, Kind};
-use proto::overview::{Facts, problems};
+use garden_report::overview::differences::{self, Kind};
+use garden_report::overview::{Facts, problems};
 
 /// Compares each standby with the leader.
 pub fn differences(patient: &Patient<'_>, notes: &mut Notes) {

@@ -136,7 +136,7 @@ fn system_id(data_dir: &Path) -> CtlResult<SystemId> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proto::rest::records::snapshot;
+    use garden_report::rest::records::snapshot;
     use serde_json::{Value, json};
 
     const ID: &str = "7268616322854375442";

@@ -8,9 +8,9 @@ use crate::output::table::{Column, Empty, Sheet};
 use crate::{say, sayn};
 use garden_client::http::HttpError;
 use garden_config::yaml;
+use garden_report::rest::cluster::{history_document, host_and_port};
 use hyper::Method;
 use proto::dcs::MemberRecord;
-use proto::rest::cluster::{history_document, host_and_port};
 use serde_json::Value;
 
 /// Column after which a long text of the configuration is folded.

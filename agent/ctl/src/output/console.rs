@@ -2,9 +2,9 @@
 
 use crate::error::{CtlError, CtlResult, says};
 use crate::output::terminal;
+use garden_report::rest::stamp::Stamp;
 use jiff::Zoned;
 use jiff::tz::TimeZone;
-use proto::rest::stamp::Stamp;
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::os::fd::AsFd;
 

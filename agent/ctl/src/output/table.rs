@@ -4,7 +4,7 @@ use crate::args::Format;
 use crate::output::terminal::{Screen, Tone, printable, wrapped};
 use garden_config::value::python_text;
 use garden_config::yaml;
-use proto::rest::json::to_text;
+use garden_report::rest::json::to_text;
 use serde_json::{Map, Value};
 use std::borrow::Cow;
 use unicode_width::UnicodeWidthChar;

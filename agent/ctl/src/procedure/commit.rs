@@ -87,7 +87,7 @@ pub fn set_strict(cluster: &Cluster, strict: Option<bool>) -> Txn {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proto::rest::records::snapshot;
+    use garden_report::rest::records::snapshot;
     use serde_json::json;
 
     fn objects(goal: Value, (epoch, owner, state): (u64, &str, &str), timeline: u32) -> bool {

@@ -7,13 +7,13 @@ use crate::args::Explain;
 use crate::error::{CtlResult, says};
 use crate::output::terminal::{Screen, wrapped};
 use crate::say;
+use garden_report::overview::WayOut;
+use garden_report::overview::{problems, tree, verdict};
+use garden_report::rest::live::SILENT;
 use hyper::Method;
 use proto::core::reason::with_advice;
 use proto::dcs::MemberRecord;
 use proto::ids::MemberName;
-use proto::overview::WayOut;
-use proto::overview::{problems, tree, verdict};
-use proto::rest::live::SILENT;
 use serde_json::Value;
 
 /// Indentation of the lines below a member, in columns.

@@ -12,9 +12,9 @@ use crate::output::table::{Column, Empty, Sheet};
 use crate::output::terminal::{Screen, Tone};
 use crate::{say, sayn};
 use garden_config::yaml;
-use proto::cluster_table::{self, MemberRow, WalCell};
-use proto::overview::problems;
-use proto::rest::live::SILENT;
+use garden_report::cluster_table::{self, MemberRow, WalCell};
+use garden_report::overview::problems;
+use garden_report::rest::live::SILENT;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -95,7 +95,8 @@ async fn read(
             trouble.extend(notes.iter().map(ToString::to_string));
             trouble.extend(crate::access::site_notes::notes(&cluster));
             trouble.extend(cluster.words.iter().filter_map(|(name, document)| {
-                let progress = proto::overview::progress::Progress::of(document.as_ref().ok()?)?;
+                let progress =
+                    garden_report::overview::progress::Progress::of(document.as_ref().ok()?)?;
                 Some(format!("{name}: {progress}"))
             }));
             trouble.extend(cluster.words.iter().filter_map(|(name, document)| {
@@ -371,9 +372,9 @@ fn tags(row: &MemberRow, layout: Layout) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use garden_report::rest::records::snapshot;
     use proto::config::ClusterConfig;
     use proto::dcs::ClusterView;
-    use proto::rest::records::snapshot;
     use serde_json::json;
 
     #[test]

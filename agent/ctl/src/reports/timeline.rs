@@ -8,9 +8,9 @@ use crate::error::CtlResult;
 use crate::output::table::{Column, Sheet};
 use crate::output::terminal::Screen;
 use crate::{prose, sayn};
+use garden_report::overview::change::{self, Change, Entry};
+use garden_report::overview::receipt::{self, Receipt};
 use jiff::tz::TimeZone;
-use proto::overview::change::{self, Change, Entry};
-use proto::overview::receipt::{self, Receipt};
 use serde_json::{Value, json};
 use std::io::IsTerminal;
 
@@ -50,7 +50,7 @@ pub async fn timeline(session: &Session, args: Timeline) -> CtlResult<()> {
     if not_released(&change) && change.waited_ms().is_none() {
         prose!(
             "If the old leader was lost and not stopped, the standbys first had to detect the loss, which takes about {} s.",
-            proto::overview::forecast::after_loss(&cluster.facts())
+            garden_report::overview::forecast::after_loss(&cluster.facts())
         );
     }
     if let Some((waited, entry)) = change.held_back() {

@@ -1,9 +1,9 @@
 //! Which standbys a roll may switch over to without harm to consumers, queries or the archive.
 
 use crate::access::cluster::{Cluster, can_be_synchronous};
+use garden_report::overview::differences::{self, Kind};
 use proto::config::{SyncMode, Tags};
 use proto::ids::MemberName;
-use proto::overview::differences::{self, Kind};
 
 /// The standbys that could take over.
 #[derive(Default)]

@@ -8,8 +8,8 @@ use super::{first_record, lineage};
 use crate::postgres::context::PgContext;
 use crate::postgres::pgdata::history;
 use garden_client::disk;
+use garden_report::lost::fork;
 use proto::core::seen::Upstream;
-use proto::lost::fork;
 use proto::wal::TimelineHistory;
 
 /// Whether the configuration that is being written must omit `primary_conninfo`.

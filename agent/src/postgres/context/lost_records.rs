@@ -1,6 +1,6 @@
 //! The in-memory reports on diverged WAL that a rewind or reinitialization discards.
 
-use proto::lost::Tail;
+use garden_report::lost::Tail;
 use std::sync::Arc;
 use tokio::sync::Mutex;
 use tokio::sync::OnceCell;

@@ -7,9 +7,9 @@ use super::single_user;
 use crate::postgres::connect::{first_record, lineage};
 use crate::postgres::pgdata::{controldata, history, remove_durably, wal_end};
 use crate::postgres::shared::{JobCx, JobError};
+use garden_report::lost::fork;
 use proto::core::seen::Upstream;
 use proto::ids::MemberName;
-use proto::lost::fork;
 use proto::wal::{Timeline, TimelineHistory};
 use std::path::Path;
 

@@ -4,7 +4,7 @@ use super::{session, texts};
 use crate::clock;
 use crate::postgres::PgContext;
 use crate::postgres::upkeep::DATABASES;
-use proto::rest::profile::Profile;
+use garden_report::rest::profile::Profile;
 use proto::time::MonoTime;
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Collects the values with which this member would lead; see [`proto::overview::differences`].
+//! Collects the values with which this member would lead; see [`garden_report::overview::differences`].
 
 mod databases;
 mod settings;
@@ -9,8 +9,8 @@ use crate::postgres::context::SHORT_PROGRAM_LIMIT;
 use crate::postgres::upkeep::SAFE_PATH;
 use crate::postgres::{PgContext, conf, connect, libraries};
 use garden_client::{disk, tls};
+use garden_report::rest::profile::Profile;
 use proto::config::PermanentSlot;
-use proto::rest::profile::Profile;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use std::collections::BTreeSet;

@@ -4,7 +4,7 @@ use crate::postgres::conf::settings::text_of;
 use crate::postgres::jobs::archive::is_placeholder;
 use base64::Engine;
 use garden_config::{ConfRole, PostgresConfig};
-use proto::rest::profile::{Profile, Setting};
+use garden_report::rest::profile::{Profile, Setting};
 use sha2::{Digest, Sha256};
 use tokio_postgres::Client;
 

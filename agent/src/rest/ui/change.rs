@@ -1,9 +1,9 @@
 //! The last change of leader as the page shows it: a bar for each phase, and the report on lost
 //! commits.
 
-use proto::overview::Severity;
-use proto::overview::change::{Change, Step};
-use proto::overview::receipt::{LastChange, State};
+use garden_report::overview::Severity;
+use garden_report::overview::change::{Change, Step};
+use garden_report::overview::receipt::{LastChange, State};
 use proto::time::WallTime;
 
 /// The minimum width of a phase in percent of the bar, so that a phase of a few milliseconds stays visible.

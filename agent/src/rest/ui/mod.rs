@@ -1,4 +1,4 @@
-//! The status page, `GET /garden/ui`. It only displays the assessment that `proto::overview` makes.
+//! The status page, `GET /garden/ui`. It only displays the assessment that `garden_report::overview` makes.
 //!
 //! Only a request for the page causes requests to the other members, and all viewers share their responses.
 

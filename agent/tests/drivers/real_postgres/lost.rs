@@ -2,10 +2,10 @@
 
 use crate::postgres::{Node, TIMEOUT, as_postgres, clone_of, primary, sql_of};
 use garden_agent::postgres::{PgContext, Postgres};
+use garden_report::lost::Tail;
 use proto::config::NativeConfig;
 use proto::core::seen::{Failure, Job, JobEnd, Process, Task, TaskResult, Upstream};
 use proto::ids::Epoch;
-use proto::lost::Tail;
 use proto::wal::{Lsn, Timeline};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};

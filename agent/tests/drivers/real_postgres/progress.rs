@@ -1,8 +1,8 @@
 //! The progress of a real `pg_basebackup`, which is throttled so that it can be observed.
 
 use crate::postgres::{LIMIT, Node, as_postgres, clone_of, primary};
+use garden_report::overview::progress::{Kind, Progress};
 use proto::core::seen::JobEnd;
-use proto::overview::progress::{Kind, Progress};
 use std::time::Duration;
 
 async fn progress_until(node: &Node, fits: impl Fn(&Progress) -> bool) -> Progress {

@@ -64,7 +64,7 @@ fn metrics_are_those_of_the_code() {
     let mut published = leader(&FakeEtcd::default());
     published.rule = String::from("leading");
     published.cause = Some(proto::core::reason::Cause::DiskFull);
-    let page = proto::metrics::page(&published, true, 0, clock::now());
+    let page = garden_report::metrics::page(&published, true, 0, clock::now());
     let mut helps = BTreeMap::new();
     let mut table = String::from("| series | type | |\n|---|---|---|\n");
     for line in page.lines() {
@@ -114,7 +114,7 @@ fn keys_are_those_of_the_code() {
 #[test]
 fn health_checks_are_those_of_the_code() {
     let mut table = String::from("| path | 200 when |\n|---|---|\n");
-    for check in proto::rest::health::CHECKS {
+    for check in garden_report::rest::health::CHECKS {
         writeln!(table, "| `{}` | {} |", check.path, check.passes_when).expect("text");
     }
     generated("health-checks.md", "checks", &table);
@@ -221,7 +221,7 @@ fn dashboards_and_alerts_use_series_that_exist() {
     let mut published = leader(&FakeEtcd::default());
     published.rule = String::from("leading");
     published.cause = Some(proto::core::reason::Cause::DiskFull);
-    let page = proto::metrics::page(&published, true, 0, clock::now());
+    let page = garden_report::metrics::page(&published, true, 0, clock::now());
     let known: BTreeSet<&str> = page
         .lines()
         .filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next())

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use chaos_tests::process::{self, Launch};
 use chaos_tests::template::SCOPE;
 use chaos_tests::{Binaries, Builder, Cluster, Member, cluster_test, steps, wait};
-use proto::overview::evidence::Evidence;
+use garden_report::overview::evidence::Evidence;
 use proto::time::WallTime;
 use proto::wal::{Lsn, Timeline};
 use serde_json::{Value, json};

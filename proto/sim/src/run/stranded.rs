@@ -7,8 +7,8 @@ use crate::clock::{SEC, nanos};
 use crate::faults::{Fault, Kind};
 use crate::network::{ETCD, Plane};
 use crate::world::World;
+use garden_report::overview::{Facts, WayOut};
 use proto::dcs::{ClusterView, FailoverRecord};
-use proto::overview::{Facts, WayOut};
 
 /// Faults that leave a cluster to its operator. With the others it is not defined whether a member can be promoted.
 fn may_last(fault: &Fault) -> bool {
@@ -84,7 +84,7 @@ impl World {
         let mut view = ClusterView::read(&self.store.snap);
         for (name, entry) in &mut view.members {
             if !crate::shell::index_of(name).is_some_and(|n| self.answers_rest(n)) {
-                entry.record.state = Some(proto::rest::live::SILENT.into());
+                entry.record.state = Some(garden_report::rest::live::SILENT.into());
             }
         }
         let mut facts = Facts {

@@ -42,6 +42,6 @@ pub(super) mod decide;
 pub(super) mod invariants;
 
 #[cfg(test)]
-mod fixture;
+pub(crate) mod fixture;
 #[cfg(test)]
 mod pause_tests;

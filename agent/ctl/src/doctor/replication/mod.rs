@@ -6,9 +6,9 @@ pub use slots::slots;
 
 use super::notes::Notes;
 use super::{Agent, Level, Patient};
+use garden_report::overview::problems;
 use proto::config::SyncMode;
 use proto::ids::MemberName;
-use proto::overview::problems;
 use proto::wal::megabytes;
 
 /// Whether the standbys receive WAL, and how far they are behind.

@@ -3,8 +3,8 @@
 use super::super::notes::Notes;
 use super::super::{Agent, Patient};
 
+use garden_report::rest::profile::Slot;
 use proto::ids::MemberName;
-use proto::rest::profile::Slot;
 use proto::wal::megabytes;
 
 const CHECK: &str = "replication slots";

@@ -5,7 +5,7 @@ use crate::postgres::PgContext;
 use crate::postgres::pgdata::wal_end;
 use crate::postgres::shared::JobCx;
 use crate::postgres::shared::tool::Tool;
-use proto::lost::waldump::Counter;
+use garden_report::lost::waldump::Counter;
 use proto::wal::Lsn;
 use std::io;
 use std::path::Path;

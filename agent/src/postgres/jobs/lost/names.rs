@@ -3,9 +3,9 @@
 use crate::postgres::PgContext;
 use crate::postgres::connect::{self, Role};
 use crate::postgres::shared::{JobCx, ProcessSet};
+use garden_report::lost::Table;
+use garden_report::lost::waldump::{Counter, RelationFile};
 use proto::core::seen::Upstream;
-use proto::lost::Table;
-use proto::lost::waldump::{Counter, RelationFile};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::timeout;

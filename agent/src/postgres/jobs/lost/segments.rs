@@ -3,7 +3,7 @@
 use crate::postgres::context::control_cache::Control;
 use crate::postgres::pgdata::{history, wal_end};
 use garden_client::disk;
-use proto::lost::fork::{self, Fork, Stretch};
+use garden_report::lost::fork::{self, Fork, Stretch};
 use proto::wal::{Lsn, Timeline, TimelineHistory};
 use std::fs::File;
 use std::io;

@@ -3,7 +3,7 @@
 
 use super::{alike, fits, same, text, told_briefly};
 use crate::fuzz::engine::Seen;
-use proto::cluster_table;
+use garden_report::cluster_table;
 use proto::config::{ClusterConfig, PermanentSlot, SECONDS_MAX, SyncMode, Tags};
 use proto::dcs::*;
 use proto::ids::{LeaseId, MemberName, Revision};
@@ -362,8 +362,10 @@ fn show(view: &ClusterView) {
     assert_eq!(rows.len(), view.members.len());
     assert!(cluster_table::tree(view, &config).len() <= rows.len());
     assert!(cluster_table::footer(view, &config).len() <= 4);
-    let document = Value::Object(proto::rest::cluster_document(view, &config, "batman"));
-    let shown = proto::rest::json::to_text(&document);
+    let document = Value::Object(garden_report::rest::cluster_document(
+        view, &config, "batman",
+    ));
+    let shown = garden_report::rest::json::to_text(&document);
     assert!(shown.is_ascii(), "{shown}");
     let read = serde_json::from_str(&shown).expect("JSON");
     assert!(alike(&read, &document), "{shown}");

@@ -2,10 +2,10 @@
 
 use super::{object, text};
 use crate::fuzz::engine::Seen;
+use garden_report::rest::requests::{ReinitBody, failsafe_caller};
+use garden_report::rest::{HandoverKind, HandoverRequest, Query, Reply, RestartBody};
 use proto::dcs::FailoverRecord;
 use proto::ids::Revision;
-use proto::rest::requests::{ReinitBody, failsafe_caller};
-use proto::rest::{HandoverKind, HandoverRequest, Query, Reply, RestartBody};
 use proto::time::{MonoTime, WallTime};
 
 pub const WORDS: &[&str] = &[
@@ -50,7 +50,7 @@ pub fn query(input: &[u8]) -> Seen {
     for (name, value) in &expected {
         assert_eq!(query.get(name), Some(value.as_str()), "{name:?}");
         if name == "lag" || name == "replication_state" {
-            let _ = proto::rest::size::bytes(value);
+            let _ = garden_report::rest::size::bytes(value);
         }
     }
     Seen::Accepted

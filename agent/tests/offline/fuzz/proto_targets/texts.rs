@@ -2,13 +2,13 @@
 
 use super::text;
 use crate::fuzz::engine::Seen;
+use garden_report::lost::waldump::Counter;
+use garden_report::rest::size;
+use garden_report::rest::stamp::{Stamp, status_form};
 use proto::config::SECONDS_MAX;
 use proto::core::judge::standby_names::{Form, parse_names, render_names};
 use proto::core::judge::vouching::Heartbeat;
 use proto::fence::wire::{MAX_MESSAGE, Message, Request};
-use proto::lost::waldump::Counter;
-use proto::rest::size;
-use proto::rest::stamp::{Stamp, status_form};
 use proto::time::WallTime;
 use proto::wal::{Lsn, Timeline, TimelineHistory};
 use serde_json::Value;
@@ -32,7 +32,7 @@ pub fn waldump(input: &[u8]) -> Seen {
 
 pub fn progress_line(input: &[u8]) -> Seen {
     let line = text(input);
-    let Some((done, total)) = proto::overview::progress::parse_line(&line) else {
+    let Some((done, total)) = garden_report::overview::progress::parse_line(&line) else {
         return Seen::Refused;
     };
     assert!(line.contains(&format!("{}/", done >> 10)) && total % 1024 == 0);

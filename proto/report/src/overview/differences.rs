@@ -1,0 +1,264 @@
+//! What would be different if a standby led. `doctor`, the status page, `switchover` and `roll` ask; no election does.
+
+use super::Facts;
+use crate::rest::profile::{Profile, Setting, Slot};
+use proto::config::Tags;
+use proto::ids::MemberName;
+use std::collections::BTreeSet;
+
+/// These may differ with the size of the machine, so only `ALTER SYSTEM` makes them worth reporting.
+const SIZING: [&str; 9] = [
+    "_buffers",
+    "work_mem",
+    "effective_",
+    "_workers",
+    "_page_cost",
+    "huge_page",
+    "_wal_size",
+    "max_stack_depth",
+    "max_files_",
+];
+
+/// The kind of a difference, the most harmful first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    /// Archiving ends, or queries fail or return wrong results.
+    Defect,
+    /// A logical slot lacks the copy that it should have, so its consumer would skip changes.
+    MissingCopy,
+    /// A logical slot is not configured to survive a change of leader.
+    LocalSlot,
+    /// A setting, access rule or certificate differs, perhaps on purpose.
+    Setting,
+}
+
+/// One consequence of making a standby the leader.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Difference {
+    /// How much harm it does.
+    pub kind: Kind,
+    /// A sentence with the standby's name and with advice, without a final full stop.
+    pub text: String,
+}
+
+/// The differences of all standbys that may be promoted.
+pub fn all(facts: &Facts) -> Vec<Difference> {
+    let able = facts
+        .standbys()
+        .filter(|(_, record)| !Tags(record.tags.clone()).nofailover());
+    able.flat_map(|(name, _)| if_it_led(facts, name)).collect()
+}
+
+/// The differences between this standby and the leader, the most harmful first, as far as both have reported.
+pub fn if_it_led(facts: &Facts, name: &MemberName) -> Vec<Difference> {
+    let Some(leader) = facts.leader() else {
+        return Vec::new();
+    };
+    let mut found = slots(facts, leader, name).unwrap_or_default();
+    if let Some((now, then)) = facts.profiles.get(leader).zip(facts.profiles.get(name)) {
+        let mut add = |kind, text: String| {
+            found.push(Difference {
+                kind,
+                text: format!("if {name} led, {text}"),
+            })
+        };
+        let is_pending = |profile: &Profile| {
+            profile
+                .settings
+                .get("archive_mode")
+                .is_some_and(|mode| mode.pending)
+        };
+        if now.archives && !then.archives && !is_pending(now) && !is_pending(then) {
+            add(
+                Kind::Defect,
+                String::from(
+                    "no WAL would be archived. Set archive_mode and archive_command for all members with `gardenctl edit-config`",
+                ),
+            );
+        }
+        for defect in then.defects.difference(&now.defects) {
+            add(Kind::Defect, defect.clone());
+        }
+        let others = [
+            settings(now, then),
+            access_rules(leader, now, then),
+            certificate(facts, now, then),
+        ];
+        for text in others.into_iter().flatten() {
+            add(Kind::Setting, text);
+        }
+    }
+    found.sort();
+    found
+}
+
+/// What every change of leader would cost now, whoever takes over.
+pub fn of_any_change(facts: &Facts) -> Vec<String> {
+    let Some(leader) = facts.leader() else {
+        return Vec::new();
+    };
+    let tables = facts
+        .profiles
+        .get(leader)
+        .map(|profile| &profile.unlogged_tables)
+        .filter(|tables| !tables.is_empty());
+    let tables = tables.map(|tables| {
+        format!(
+            "unlogged tables are empty on the new leader: {}",
+            some_of(tables.iter())
+        )
+    });
+    let limit = facts.config.native.unarchived_wal_max_mb;
+    let archive = facts
+        .report(leader)
+        .and_then(|report| report.get("archiving")?.as_str());
+    let archive = archive.map(|trouble| {
+        format!("{trouble}. The members keep up to {limit} MB of that WAL, and archive it later")
+    });
+    tables.into_iter().chain(archive).collect()
+}
+
+fn some_of(names: impl Iterator<Item = impl ToString>) -> String {
+    const SHOWN: usize = 8;
+    let mut names: Vec<String> = names.map(|name| name.to_string()).collect();
+    let more = if names.len() > SHOWN {
+        " and others"
+    } else {
+        ""
+    };
+    names.truncate(SHOWN);
+    names.join(", ") + more
+}
+
+fn slots(facts: &Facts, leader: &MemberName, name: &MemberName) -> Option<Vec<Difference>> {
+    let (mut slots, copies) = (
+        Slot::all(facts.report(leader)?)?,
+        Slot::all(facts.report(name)?)?,
+    );
+    // An undeclared slot of the same name is left from an earlier leadership, and would repeat changes.
+    let is_copied = |slot: &Slot| {
+        copies
+            .iter()
+            .any(|copy| copy.name == slot.name && copy.is_usable() && !copy.belongs_to("unknown"))
+    };
+    slots.retain(|slot| slot.logical && slot.is_usable() && !is_copied(slot));
+    let difference = |slot: Slot| {
+        let advice = match (slot.failover, slot.belongs_to("cluster")) {
+            (true, _) => {
+                "check sync_replication_slots and hot_standby_feedback, and see PostgreSQL's log there"
+            }
+            (false, true) => "see the agent's log there",
+            (false, false) => {
+                let text = format!(
+                    "if {name} led, the logical slot {} would be gone. Add it to slots with `gardenctl edit-config`",
+                    slot.name
+                );
+                return Difference {
+                    kind: Kind::LocalSlot,
+                    text,
+                };
+            }
+        };
+        let text = format!(
+            "{} is not on {name} yet, so a failover to that member would lose it. If this lasts, {advice}",
+            slot.name
+        );
+        Difference {
+            kind: Kind::MissingCopy,
+            text,
+        }
+    };
+    Some(slots.into_iter().map(difference).collect())
+}
+
+fn settings(now: &Profile, then: &Profile) -> Option<String> {
+    let mut altered = false;
+    let change = |(name, old): (&String, &Setting)| {
+        let new = then
+            .settings
+            .get(name)
+            .filter(|new| new.value != old.value && !new.pending && !old.pending)?;
+        let by_hand = old.altered || new.altered;
+        let is_reported = name.starts_with("archive_") && now.archives && !then.archives;
+        if is_reported || (!by_hand && SIZING.iter().any(|part| name.contains(part))) {
+            return None;
+        }
+        altered |= by_hand;
+        Some(
+            match old.value.starts_with('#') || new.value.starts_with('#') {
+                true => name.clone(),
+                false => format!("{name} ({} instead of {})", new.value, old.value),
+            },
+        )
+    };
+    let changes = Some(some_of(now.settings.iter().filter_map(change)))
+        .filter(|changes| !changes.is_empty())?;
+    let advice = match altered {
+        true => {
+            "ALTER SYSTEM is not replicated: use ALTER SYSTEM RESET, and `gardenctl edit-config`"
+        }
+        false => {
+            "Unless that is intended, move them from the members' files to `gardenctl edit-config`"
+        }
+    };
+    Some(format!("these settings would change: {changes}. {advice}"))
+}
+
+fn access_rules(leader: &MemberName, now: &Profile, then: &Profile) -> Option<String> {
+    let digests = |profile: &Profile| {
+        profile
+            .access_rules
+            .iter()
+            .map(|(_, digest)| digest.clone())
+            .collect::<Vec<_>>()
+    };
+    let (old, new) = (digests(now), digests(then));
+    let only_in = |one: &Profile, other: &[String]| {
+        some_of(
+            one.access_rules
+                .iter()
+                .filter(|(_, digest)| !other.contains(digest))
+                .map(|(line, _)| line),
+        )
+    };
+    let how = match (only_in(now, &new).as_str(), only_in(then, &old).as_str()) {
+        _ if old == new => return None,
+        ("", "") => String::from("has its rules in another order"),
+        ("", own) => format!("has more rules (line {own})"),
+        (lacking, _) => format!("lacks rules of {leader} (line {lacking} there)"),
+    };
+    Some(format!(
+        "logins would be judged differently, because its pg_hba.conf {how}. Give all members the same rules"
+    ))
+}
+
+/// Reports missing names that are not those of a single host, and so are probably used by applications.
+fn certificate(facts: &Facts, now: &Profile, then: &Profile) -> Option<String> {
+    let hosts: BTreeSet<String> = facts
+        .members()
+        .filter_map(|(_, record)| {
+            Some(crate::rest::cluster::host_and_port(record.conn_url.as_deref()?)?.0)
+        })
+        .collect();
+    let is_shared = |name: &&String| {
+        let is_own = hosts.contains(*name)
+            || facts
+                .members()
+                .any(|(member, _)| name.split('.').next() == Some(member.as_str()));
+        let holders = facts
+            .profiles
+            .values()
+            .filter(|profile| profile.certificate_names.contains(*name));
+        !is_own && (facts.profiles.len() == 2 || holders.count() > 1)
+    };
+    let lacking = some_of(
+        now.certificate_names
+            .difference(&then.certificate_names)
+            .filter(is_shared),
+    );
+    (!lacking.is_empty() && !then.certificate_names.is_empty()).then(|| {
+        format!(
+            "clients that verify {lacking} would be refused. Renew its certificate with that name"
+        )
+    })
+}

@@ -1,0 +1,141 @@
+//! The input of an overview: the keys in etcd, and what the members report.
+
+use super::receipt::Receipt;
+use crate::rest::live::Heard;
+use crate::rest::profile::Profile;
+use proto::config::ClusterConfig;
+use proto::dcs::{ClusterView, MemberRecord};
+use proto::ids::MemberName;
+use proto::time::WallTime;
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+/// The response of each garden-agent to `GET /garden`, or why there is none. A Patroni member has no entry.
+pub type Reports = BTreeMap<MemberName, Result<Value, NoReport>>;
+
+/// Why a request to an agent has failed.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NoReport {
+    /// The error with its causes.
+    pub error: String,
+    /// The agent runs, and the TLS handshake has failed.
+    pub tls: bool,
+}
+
+/// The state of etcd, as seen by the program that collects the facts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum EtcdState {
+    /// etcd responds, so the view of the cluster's keys is current.
+    #[default]
+    Available,
+    /// etcd has reached its quota, so no member can take the lock.
+    Full,
+    /// etcd does not respond. The last known keys are used, and the leader is inferred by
+    /// [`name_leader`](crate::rest::live::name_leader).
+    Unavailable,
+}
+
+/// What is known about a cluster at one moment.
+#[derive(Clone, Debug, Default)]
+pub struct Facts {
+    /// The name of the cluster.
+    pub scope: String,
+    /// The cluster's keys in etcd, updated with the agents' live status by
+    /// [`refresh`](crate::rest::live::refresh).
+    pub view: ClusterView,
+    /// The dynamic configuration.
+    pub config: ClusterConfig,
+    /// Invalid values in the dynamic configuration, one sentence each.
+    pub config_problems: Vec<String>,
+    /// The state of etcd.
+    pub etcd: EtcdState,
+    /// Facts from the agents' live status that etcd lacks; the result of
+    /// [`refresh`](crate::rest::live::refresh).
+    pub heard: Heard,
+    /// What the agents report about themselves. It may be empty.
+    pub reports: Reports,
+    /// The members' values in force, where they were requested and received.
+    pub profiles: BTreeMap<MemberName, Profile>,
+    /// What each change of leader has lost, if that was requested.
+    pub receipts: Vec<Receipt>,
+    /// etcd would lose its majority together with the leader's machine.
+    pub etcd_needs_leader: bool,
+    /// When the facts were collected.
+    pub now: WallTime,
+}
+
+impl Facts {
+    /// The member that holds the lock.
+    pub fn leader(&self) -> Option<&MemberName> {
+        self.view.leader_name()
+    }
+
+    /// The leader's member key, if it exists.
+    pub fn leader_record(&self) -> Option<&MemberRecord> {
+        self.view.member(self.leader()?)
+    }
+
+    /// The host of a running leader, if some standby is on another one.
+    pub fn leader_host(&self) -> Option<String> {
+        let host = |record: &MemberRecord| {
+            Some(crate::rest::cluster::host_and_port(record.conn_url.as_deref()?)?.0)
+        };
+        let own = host(self.leader_record().filter(|record| record.is_running())?)?;
+        self.standbys()
+            .filter_map(|(_, record)| host(record))
+            .any(|other| other != own)
+            .then_some(own)
+    }
+
+    /// The members whose keys have expired, by name or else by the name of the slot that is kept for them.
+    pub fn missing(&self) -> Vec<MemberName> {
+        let mut missing = proto::core::judge::failsafe::missing(&self.view, &self.config);
+        for slot in &self.view.status.retain_slots {
+            if self
+                .view
+                .members
+                .keys()
+                .chain(&missing)
+                .all(|name| name.slot_name() != *slot)
+            {
+                missing.push(slot.as_str().into());
+            }
+        }
+        missing
+    }
+
+    /// All members, ordered by name.
+    pub fn members(&self) -> impl Iterator<Item = (&MemberName, &MemberRecord)> {
+        let members = self.view.members.iter();
+        members.map(|(name, entry)| (name, &entry.record))
+    }
+
+    /// All members but the leader.
+    pub fn standbys(&self) -> impl Iterator<Item = (&MemberName, &MemberRecord)> {
+        let leader = self.leader();
+        self.members()
+            .filter(move |(name, _)| Some(*name) != leader)
+    }
+
+    /// The response of a member to `GET /garden`, if there is one.
+    pub fn report(&self, name: &MemberName) -> Option<&Value> {
+        self.reports.get(name)?.as_ref().ok()
+    }
+
+    /// Whether etcd may be unreachable only from the member that collected these facts. That is the
+    /// case if another member reports contact with etcd, or if no other member has responded.
+    pub fn others_may_reach_etcd(&self) -> bool {
+        let reports = || self.reports.values().flatten();
+        let isolated = reports().count() == 1 && self.view.members.len() > 1;
+        self.etcd == EtcdState::Unavailable
+            && (isolated || reports().any(|report| report.get("view_revision").is_some()))
+    }
+
+    /// Whether etcd has lost the keys of a cluster whose members have data: etcd was wiped, or
+    /// restored from an older backup.
+    pub fn is_forgotten(&self) -> bool {
+        self.etcd != EtcdState::Unavailable
+            && self.view.initialize.is_none()
+            && self.members().any(|(_, record)| record.timeline.is_some())
+    }
+}

@@ -1,0 +1,416 @@
+//! The problems that need an operator, each with a description, advice, and a command to copy.
+
+use super::differences::{self, Kind};
+use super::receipt::State;
+use super::{EtcdState, Facts, NoReport, Severity, forecast, verdict};
+use crate::rest::live::SILENT;
+use proto::config::Tags;
+use proto::core::reason::{Cause, advice, with_advice};
+use proto::dcs::MemberRecord;
+use proto::ids::MemberName;
+use serde_json::Value;
+use std::fmt;
+
+/// The decisions that members report in a paused cluster. The pause is shown once for the cluster,
+/// and not for each member.
+const PAUSED: [&str; 2] = ["paused-leading", "paused-following"];
+
+/// Something that needs an operator. `Display` gives the member and the text.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Problem {
+    /// Never [`Severity::Ok`].
+    pub severity: Severity,
+    /// The affected member; `None` if the problem concerns the whole cluster.
+    pub member: Option<MemberName>,
+    /// The description of the problem, followed by advice; without the name of the member and
+    /// without a final full stop.
+    pub text: String,
+    /// The command that the advice recommends, if it is safe to paste into a shell.
+    pub command: Option<String>,
+}
+
+impl Problem {
+    /// Builds a problem. The suggested command is taken only from `action`, because `fact` may
+    /// quote untrusted messages.
+    fn new(fact: &str, action: Option<&str>) -> Self {
+        Self {
+            severity: Severity::Warning,
+            member: None,
+            text: with_advice(fact, action),
+            command: action.and_then(command),
+        }
+    }
+
+    fn critical_if(self, critical: bool) -> Self {
+        let severity = match critical {
+            true => Severity::Critical,
+            false => self.severity,
+        };
+        Self { severity, ..self }
+    }
+
+    fn of(self, name: &MemberName) -> Self {
+        let member = Some(name.clone());
+        Self { member, ..self }
+    }
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.member {
+            Some(name) => write!(f, "{name}: {}", self.text),
+            None => f.write_str(&self.text),
+        }
+    }
+}
+
+/// The first `gardenctl` command in backticks. `None` if the command contains shell metacharacters,
+/// for example in a member name, because pasting it would be unsafe.
+fn command(action: &str) -> Option<String> {
+    let mut quoted = action.split('`').skip(1).step_by(2);
+    let command = quoted.find(|text| text.starts_with("gardenctl "))?;
+    let literal = |c: char| c.is_alphanumeric() || " _-.=:/".contains(c);
+    command.chars().all(literal).then(|| command.to_owned())
+}
+
+/// The [`notes`], and the problems that `gardenctl list` shows in its table. While the leader `changes`, members stop and
+/// commits wait as a matter of course.
+pub(super) fn all(facts: &Facts, changes: bool) -> Vec<Problem> {
+    let mut all = notes(facts);
+    if let Some(blocked) = commits_blocked(facts).filter(|_| changes) {
+        all.iter_mut()
+            .filter(|problem| **problem == blocked)
+            .for_each(|problem| problem.severity = Severity::Warning);
+    }
+    all.extend(lost_commits(facts));
+    all.extend(
+        differences::all(facts)
+            .iter()
+            .filter(|one| one.kind != Kind::LocalSlot)
+            .map(|one| Problem::new(&one.text, None)),
+    );
+    all.extend(defects(facts));
+    if facts.etcd == EtcdState::Unavailable {
+        let fact = match facts.others_may_reach_etcd() {
+            true => "the member that serves this page cannot reach etcd",
+            false => "etcd is unavailable, so there is no failover",
+        };
+        all.push(Problem::new(fact, Some("Run `gardenctl doctor`")).critical_if(true));
+    }
+    all.extend(second_primaries(facts));
+    all.extend(missing_members(facts));
+    for (name, record) in facts.members() {
+        let reported = all.iter().any(|one| one.member.as_ref() == Some(name));
+        let leads = facts.leader() == Some(name);
+        let fact = match facts.leader() {
+            _ if reported => continue,
+            _ if !record.is_running() => forecast::not_running(record),
+            Some(_)
+                if (!leads || facts.config.standby_cluster.is_some())
+                    && record.replication_state.is_none() =>
+            {
+                String::from("it receives no WAL")
+            }
+            _ => continue,
+        };
+        let action = format!("`gardenctl explain {name}` shows why");
+        let problem = Problem::new(&fact, Some(&action));
+        all.push(problem.critical_if(leads && !changes).of(name));
+    }
+    all
+}
+
+/// The problems that the table of members does not show, those of the cluster first. A healthy cluster has none.
+pub fn notes(facts: &Facts) -> Vec<Problem> {
+    let mut notes = of_cluster(facts);
+    for (name, record) in facts.members() {
+        let silent = record.state.as_deref() == Some(SILENT);
+        if let Some(Err(why)) = facts.reports.get(name).filter(|_| !silent) {
+            notes.push(no_report(&facts.scope, name, why).of(name));
+        }
+        let report = facts.report(name);
+        let first = from_outside(facts, name, record)
+            .or_else(|| last_decision(facts, name, report?))
+            .or_else(|| replay_paused(report?));
+        let found = [
+            first,
+            report.and_then(archive),
+            report.and_then(|report| not_reloaded(&facts.scope, name, report)),
+            machine(facts, name, record),
+            report.and_then(commits_alone),
+        ];
+        notes.extend(found.into_iter().flatten().map(|problem| problem.of(name)));
+    }
+    notes
+}
+
+fn of_cluster(facts: &Facts) -> Vec<Problem> {
+    let (scope, mut found) = (&facts.scope, Vec::new());
+    let mut reports = facts.reports.values().flatten();
+    let moving = reports.any(|report| report.get("rule").is_some_and(|rule| rule == "lives-in-v2"));
+    if facts.config.pause && moving {
+        found.push(Problem::new(
+            "the cluster is paused while it moves out of etcd's v2 store",
+            Some("Do not resume it: `migrate-node` does that after the last node"),
+        ));
+    } else if facts.config.pause {
+        found.push(Problem::new(
+            "the cluster is paused, so there is no automatic failover",
+            Some(&format!("`gardenctl resume {scope}` ends the pause")),
+        ));
+    }
+    if facts.etcd == EtcdState::Full {
+        let action = "`gardenctl doctor` shows how to free space";
+        let full = Problem::new("etcd is full, so there is no failover", Some(action));
+        found.push(full.critical_if(true));
+    }
+    found.extend(commits_blocked(facts));
+    found.extend(archive_gap(facts));
+    found.extend(facts.config_problems.iter().map(|problem| {
+        Problem::new(
+            &format!(
+                "{problem}. The members keep the previous value, so what is shown here may be wrong"
+            ),
+            Some(&format!("Correct it with `gardenctl edit-config {scope}`")),
+        )
+    }));
+    let unknown = facts.members().next().is_none() && facts.view.initialize.is_none();
+    if unknown && facts.etcd != EtcdState::Unavailable {
+        let action = "Check the name, and namespace in the configuration. If Patroni runs with a section `etcd`, the \
+            cluster is in the v2 store, which only patronictl reads";
+        let unknown = Problem::new(&format!("etcd knows no cluster {scope}"), Some(action));
+        found.push(unknown.critical_if(true));
+    }
+    found
+}
+
+/// Reports that all commits hang: too few synchronous standbys are streaming, and
+/// `synchronous_mode_strict` requires them; or they stream, but confirm nothing.
+pub fn commits_blocked(facts: &Facts) -> Option<Problem> {
+    too_few_standbys(facts).or_else(|| {
+        let seconds = facts
+            .report(facts.leader()?)?
+            .get("commits_wait_seconds")?
+            .as_u64()?;
+        let fact = format!("commits have waited {seconds} s for the synchronous standbys");
+        Some(
+            Problem::new(&fact, Some("Check their disks, and the network to them"))
+                .critical_if(true),
+        )
+    })
+}
+
+fn too_few_standbys(facts: &Facts) -> Option<Problem> {
+    let (sync, config) = (&facts.view.sync, &facts.config);
+    let strict = config.synchronous_mode_strict && config.is_synchronous();
+    let leader_runs = facts.leader_record().is_some_and(MemberRecord::is_running);
+    if !strict || !leader_runs || facts.etcd == EtcdState::Unavailable {
+        return None;
+    }
+    let streams = |standby: &&String| {
+        facts
+            .standbys()
+            .any(|(name, record)| name.same_standby(standby) && super::tree::is_streaming(record))
+    };
+    let spare = usize::try_from(sync.quorum).unwrap_or(usize::MAX);
+    let needed = sync.standbys.len().saturating_sub(spare).max(1);
+    (sync.standbys.iter().filter(streams).count() < needed).then(|| {
+        let fact = "commits wait, because synchronous_mode_strict is on and too few synchronous standbys are streaming";
+        let action = format!(
+            "Repair a standby, or allow commits without one: `gardenctl edit-config {} --set synchronous_mode_strict=false`",
+            facts.scope
+        );
+        Problem::new(fact, Some(&action)).critical_if(true)
+    })
+}
+
+/// Members that run as a primary without the lock.
+pub fn second_primaries(facts: &Facts) -> Vec<Problem> {
+    let writes =
+        |record: &MemberRecord| record.is_running() && record.role.as_deref() == Some("primary");
+    let found = facts.standbys().filter(|(_, record)| writes(record));
+    let problem = |(name, _): (&MemberName, _)| {
+        let text = format!(
+            "{name} runs as a primary and is not the leader: stop its PostgreSQL, or end the pause"
+        );
+        Problem::new(&text, None).critical_if(true)
+    };
+    found.map(problem).collect()
+}
+
+/// Members whose keys have expired, and which the cluster still expects.
+pub fn missing_members(facts: &Facts) -> Vec<Problem> {
+    let problem = |name: &MemberName| {
+        let text = format!(
+            "the member with the replication slot {} is gone: start its agent. If it was removed permanently, \
+             `gardenctl forget` drops the slot before member_slots_ttl has passed",
+            name.slot_name()
+        );
+        Problem::new(&text, None)
+    };
+    facts.missing().iter().map(problem).collect()
+}
+
+/// A gap in the WAL archive. All members report the same, but the leader knows first when it is closed.
+pub fn archive_gap(facts: &Facts) -> Option<Problem> {
+    let mut names = facts.leader().into_iter().chain(facts.reports.keys());
+    let fact = names.find_map(|name| facts.report(name)?.get("archive_gap")?.as_str())?;
+    let action = format!(
+        "If the gap remains, take a new backup, and then run `gardenctl flush {} archive-gap`",
+        facts.scope
+    );
+    Some(Problem::new(fact, Some(&action)))
+}
+
+/// The commits that were found to be lost within the last day.
+pub fn lost_commits(facts: &Facts) -> Vec<Problem> {
+    const DAY_MS: i64 = 24 * 3600 * 1000;
+    let lost = facts
+        .receipts
+        .iter()
+        .filter(|receipt| receipt.state() == State::Lost);
+    let recent = lost.filter(|receipt| {
+        receipt
+            .tails
+            .iter()
+            .any(|tail| tail.recorded.millis_until(facts.now) < DAY_MS)
+    });
+    let action =
+        "`gardenctl lost` shows the tables and the saved WAL. This warning ends after a day";
+    recent
+        .map(|receipt| Problem::new(receipt.sentence().trim_end_matches('.'), Some(action)))
+        .collect()
+}
+
+/// The defects of the members that [`differences::all`] leaves out: the leader, and those that are never promoted.
+pub fn defects(facts: &Facts) -> Vec<Problem> {
+    let is_left_out = |name: &MemberName| {
+        facts.leader().is_none_or(|leader| leader == name)
+            || facts
+                .view
+                .member(name)
+                .is_some_and(|record| Tags(record.tags.clone()).nofailover())
+    };
+    let profiles = facts.profiles.iter().filter(|(name, _)| is_left_out(name));
+    profiles
+        .flat_map(|(name, profile)| {
+            profile
+                .defects
+                .iter()
+                .map(|text| Problem::new(text, None).of(name))
+        })
+        .collect()
+}
+
+/// Whether a member says that it cannot use etcd.
+pub fn lacks_etcd(report: &Value) -> bool {
+    let rule = report.get("rule").and_then(Value::as_str);
+    rule.is_some_and(|rule| ["failsafe", "leading-blind", "following-blind"].contains(&rule))
+}
+
+/// The problems that can be detected without the member's `GET /garden` response: its agent is
+/// unresponsive, or its guardian or a required watchdog does not work.
+pub fn from_outside(facts: &Facts, name: &MemberName, record: &MemberRecord) -> Option<Problem> {
+    if record.state.as_deref() == Some(SILENT) {
+        let fact = match facts.heard.without_agent.contains(name) {
+            true => "its agent does not answer, although its PostgreSQL seems to run",
+            false => "its agent does not answer",
+        };
+        let action = "Start the agent on that machine, or see its log";
+        return Some(Problem::new(fact, Some(action)).critical_if(facts.leader() == Some(name)));
+    }
+    if facts.heard.guardian_unfit.contains(name) {
+        let fact = "its guardian has failed the self-test, so it cannot take over";
+        return Some(Problem::new(
+            fact,
+            Some("See the lines with `guardian:` in its log"),
+        ));
+    }
+    facts.heard.cannot_fence.contains(name).then(|| {
+        let action = advice("release-watchdog", None, &facts.scope, name.as_str());
+        let fact = "it requires a watchdog and has none, so it cannot lead";
+        Problem::new(fact, action.as_deref())
+    })
+}
+
+/// A problem with the disk or the postmaster of a member.
+pub fn machine(facts: &Facts, name: &MemberName, record: &MemberRecord) -> Option<Problem> {
+    let trouble = record.trouble?;
+    let action = match trouble.is_outage() && facts.leader() == Some(name) {
+        true => format!("{}. {}", trouble.advice(), verdict::successor(facts)),
+        false => trouble.advice().to_owned(),
+    };
+    Some(Problem::new(&trouble.to_string(), Some(&action)).critical_if(trouble.is_outage()))
+}
+
+fn commits_alone(report: &Value) -> Option<Problem> {
+    report.get("commits_without_standby")?;
+    let fact =
+        "commits are acknowledged without a synchronous standby, so a failover could lose them";
+    Some(Problem::new(fact, None))
+}
+
+/// A request to the agent of a member has failed.
+pub fn no_report(scope: &str, name: &MemberName, why: &NoReport) -> Problem {
+    let cause = why.tls.then_some(Cause::Certificate);
+    let action = advice("", cause, scope, name.as_str());
+    let fact = format!("its agent does not answer: {}", why.error);
+    Problem::new(&fact, action.as_deref().or(Some("See its log")))
+}
+
+/// The last decision of a member, if it needs an operator.
+fn last_decision(facts: &Facts, name: &MemberName, report: &Value) -> Option<Problem> {
+    let rule = report.get("rule").and_then(Value::as_str)?;
+    // An outage of etcd is one problem, not one for each member.
+    if facts.etcd == EtcdState::Unavailable && lacks_etcd(report) && report.get("cause").is_none() {
+        return None;
+    }
+    let (reason, action) = decision(&facts.scope, name, report)?;
+    let of_pause = PAUSED.contains(&rule) && report.get("cause").is_none();
+    if let Some(action) = action.filter(|_| !of_pause) {
+        return Some(Problem::new(reason, Some(&action)));
+    }
+    // Report the last failure even while the operation is running again, because a retry may start
+    // at once and would hide the failure.
+    report.get("job")?;
+    let failure = report.get("failure")?.as_str()?;
+    let fact = format!("{reason}; before that, {failure}");
+    Some(Problem::new(&fact, None))
+}
+
+/// Replay is paused on a standby. The standby still streams, so nothing else shows that its data is stale.
+pub fn replay_paused(report: &Value) -> Option<Problem> {
+    let paused = report.pointer("/status/xlog/paused")?.as_bool()?;
+    let action =
+        "The agent resumes it unless the cluster is paused; PostgreSQL's log gives the cause";
+    paused.then(|| Problem::new("WAL replay is paused", Some(action)))
+}
+
+/// A member cannot archive its WAL.
+pub fn archive(report: &Value) -> Option<Problem> {
+    let fact = report.get("archiving")?.as_str()?;
+    Some(Problem::new(fact, Some(Cause::ArchiveBacklog.advice())))
+}
+
+/// Reports that a member could not reload its configuration files. The error would otherwise go
+/// unnoticed until the agent fails to restart.
+pub fn not_reloaded(scope: &str, name: &MemberName, report: &Value) -> Option<Problem> {
+    let why = report.get("not_reloaded")?.as_str()?;
+    let fact = format!(
+        "its configuration was not reloaded, and its agent could not be started with it: {why}"
+    );
+    let action = format!("Correct it, then run `gardenctl reload {scope} {name}`");
+    Some(Problem::new(&fact, Some(&action)))
+}
+
+/// The reason for the last decision of a member, and the advice for it. An older agent reports only the reason.
+pub fn decision<'r>(
+    scope: &str,
+    name: &MemberName,
+    report: &'r Value,
+) -> Option<(&'r str, Option<String>)> {
+    let text = |key: &str| report.get(key).and_then(Value::as_str);
+    let reason = text("reason").filter(|reason| !reason.is_empty())?;
+    let known = || advice(text("rule")?, None, scope, name.as_str());
+    Some((reason, text("advice").map(str::to_owned).or_else(known)))
+}

@@ -1,0 +1,328 @@
+//! Describes the state of the cluster and the failover forecast in sentences.
+
+use super::forecast::{self, Blocker, Forecast, Loss};
+use super::{Facts, Severity};
+use crate::rest::cluster::is_promoting;
+use crate::rest::live::SILENT;
+use proto::config::Tags;
+use proto::dcs::{Initialize, MemberRecord, Trouble};
+use proto::ids::MemberName;
+
+/// Whether the leader's member key shows a failure.
+fn leader_fails(facts: &Facts) -> bool {
+    let fails = |record: &MemberRecord| {
+        !record.is_running() || record.trouble.is_some_and(Trouble::is_outage)
+    };
+    facts.leader_record().is_some_and(fails)
+}
+
+fn leader_is_promoting(facts: &Facts) -> bool {
+    facts.config.standby_cluster.is_none() && facts.leader_record().is_some_and(is_promoting)
+}
+
+/// The present state, as one sentence.
+pub(super) fn headline(facts: &Facts) -> String {
+    match facts.leader() {
+        None => String::from("The cluster has no leader."),
+        Some(name) if leader_fails(facts) => format!("{name} is the leader, but is not working."),
+        Some(name) if leader_is_promoting(facts) => format!("{name} is being promoted."),
+        Some(name) if facts.config.standby_cluster.is_some() => {
+            format!("{name} leads this standby cluster.")
+        }
+        Some(name) => format!("{name} leads."),
+    }
+}
+
+/// The severity of the state and of the forecast. A cluster with a single member is assumed to be intended.
+pub(super) fn severity(facts: &Facts, forecast: &Forecast) -> Severity {
+    if facts.leader().is_none() || leader_fails(facts) {
+        return Severity::Critical;
+    }
+    match forecast {
+        Forecast::None(Blocker::Paused)
+        | Forecast::Unknown
+        | Forecast::Ready {
+            loss: Loss::Timeline(_),
+            ..
+        } => Severity::Warning,
+        Forecast::Ready { .. } | Forecast::None(Blocker::NoStandby) => {
+            match leader_is_promoting(facts) {
+                true => Severity::Warning,
+                false => Severity::Ok,
+            }
+        }
+        Forecast::None(_) => Severity::Critical,
+    }
+}
+
+/// The failover forecast as text, shown after the sentence about the cluster's present state.
+pub(super) fn outlook(facts: &Facts, forecast: &Forecast) -> String {
+    let text = match facts.leader() {
+        None => without_leader(facts, forecast),
+        Some(_) if leader_fails(facts) => successor(facts),
+        Some(_) => if_lost(facts, forecast),
+    };
+    format!("{text}.")
+}
+
+const UNKNOWN: &str = "it is not known whether a standby can take over";
+
+fn if_lost(facts: &Facts, forecast: &Forecast) -> String {
+    match forecast {
+        Forecast::Ready {
+            successors,
+            seconds,
+            loss,
+        } => format!(
+            "If it is lost, {} takes over in about {seconds} s{}",
+            either(successors),
+            cost(*loss)
+        ),
+        Forecast::None(Blocker::NoStandby) => {
+            String::from("If it is lost, no member can take over, because there is no standby")
+        }
+        Forecast::None(Blocker::NoCandidate) => {
+            format!("If it is lost, {}", no_candidate(facts))
+        }
+        Forecast::None(blocker) => blocked(facts, *blocker),
+        Forecast::Unknown => format!("If it is lost, {UNKNOWN}"),
+    }
+}
+
+/// States that none of the standbys is eligible, and what to do; without a final full stop.
+pub fn no_candidate(facts: &Facts) -> &'static str {
+    let mut standbys = facts.standbys();
+    match standbys.all(|(_, record)| Tags(record.tags.clone()).nofailover()) {
+        true => {
+            "no member can take over. Every standby has the tag nofailover, or failover_priority 0: remove that tag \
+             from one standby, and reload its agent"
+        }
+        false if facts.etcd == super::EtcdState::Unavailable => {
+            "no member can take over. Restore etcd"
+        }
+        false => "no member can take over. Repair a standby",
+    }
+}
+
+/// The clause that ends a sentence about a takeover, and states the loss.
+pub(super) fn cost(loss: Loss) -> String {
+    match loss {
+        Loss::Nothing => String::from(" and nothing is lost"),
+        Loss::LastCommits => {
+            String::from("; commits are asynchronous, so the last ones may be lost")
+        }
+        Loss::Timeline(timeline) => format!(", but without the commits of timeline {timeline}"),
+        Loss::Unflushed => String::from("; with remote_write, the last commits may be lost"),
+        Loss::NoCommits => String::new(),
+    }
+}
+
+/// Why no member can take over, and what to do.
+fn blocked(facts: &Facts, blocker: Blocker) -> String {
+    let action = remedy(facts, blocker);
+    match blocker {
+        Blocker::NoStandby | Blocker::NoCandidate => format!("No member can take over. {action}"),
+        _ => format!("No member can take over, because {blocker}. {action}"),
+    }
+}
+
+/// Advice for the operator on the condition that prevents a failover.
+fn remedy(facts: &Facts, blocker: Blocker) -> String {
+    match blocker {
+        Blocker::EtcdUnavailable => String::from("Restore etcd; PostgreSQL needs no action"),
+        Blocker::EtcdQuorum => {
+            String::from("Start the etcd servers that are down, or add servers on other machines")
+        }
+        Blocker::EtcdFull => String::from("`gardenctl doctor` shows how to free space"),
+        Blocker::RecordUnreadable => String::from("Correct or delete the key"),
+        Blocker::Paused if facts.leader().is_none() => format!(
+            "Make sure that PostgreSQL of the last leader is down, then run `gardenctl resume {} --old-primary-is-down`",
+            facts.scope
+        ),
+        Blocker::Paused => format!("`gardenctl resume {}` ends the pause", facts.scope),
+        Blocker::Forgotten => {
+            let best = most_advanced(facts, forecast::candidates(facts));
+            let by_hand = best.map(|best| format!(". If it is lost, run {}", by_hand(facts, best)));
+            format!(
+                "Only the last leader resumes by itself{}",
+                by_hand.unwrap_or_default()
+            )
+        }
+        Blocker::NoStandby | Blocker::NoCandidate
+            if matches!(facts.view.initialize, Some(Initialize::Bootstrapping(_))) =>
+        {
+            String::from("Wait until the cluster has been created")
+        }
+        Blocker::NoStandby | Blocker::NoCandidate => {
+            let running = facts.standbys().filter(|(_, record)| record.is_running());
+            let best = most_advanced(facts, running.map(|(name, _)| name).collect());
+            let by_hand = best.map(|best| {
+                let command = by_hand(facts, best);
+                format!(". If that is impossible, run {command}; the last commits may be lost")
+            });
+            match with_all_commits(facts) {
+                Some(names) => format!("Start {names} again{}", by_hand.unwrap_or_default()),
+                None => String::from(
+                    "The last leader runs, but is not elected, as after a restore of its data. Choose the member whose \
+                     data you want with `gardenctl failover --candidate NAME`; what only others have is lost",
+                ),
+            }
+        }
+    }
+}
+
+/// The text after `Failover:` in `gardenctl explain`, without a final full stop. Scripts match its phrases, so it is
+/// worded differently from the status page.
+pub fn failover_line(facts: &Facts) -> String {
+    let forecast = Forecast::of(facts);
+    if let Some(why) = impossible(facts, &forecast) {
+        return why;
+    }
+    let Some(leader) = facts.leader() else {
+        return no_leader_line(facts);
+    };
+    if leader_fails(facts) {
+        return format!(
+            "{leader} is the leader and does not work. {}",
+            successor(facts)
+        );
+    }
+    let outcome = match forecast {
+        Forecast::Ready {
+            successors,
+            seconds,
+            loss,
+        } => {
+            let names: Vec<&str> = successors.iter().map(MemberName::as_str).collect();
+            let (names, cost) = (names.join(" or "), cost(loss));
+            format!("{names} can take over, within about {seconds} s{cost}")
+        }
+        Forecast::None(Blocker::NoStandby) => {
+            String::from("there is no other member that can take over")
+        }
+        Forecast::None(_) => no_candidate(facts).to_owned(),
+        Forecast::Unknown => UNKNOWN.to_owned(),
+    };
+    format!("if {leader} is lost, {outcome}")
+}
+
+/// What `gardenctl` prints for a cluster without a leader, without a final full stop. Scripts match its phrases.
+pub fn no_leader_line(facts: &Facts) -> String {
+    let forecast = Forecast::of(facts);
+    if let Some(why) = impossible(facts, &forecast) {
+        return format!("nobody leads, and a failover is {why}");
+    }
+    let Forecast::None(blocker) = forecast else {
+        return format!("nobody leads. {}", without_leader(facts, &forecast));
+    };
+    let fact = match blocker {
+        Blocker::Forgotten => "etcd has forgotten this cluster",
+        _ => "nobody leads, and no member can take over",
+    };
+    format!("{fact}. {}", remedy(facts, blocker))
+}
+
+/// Completes "a failover is …" if the reason that prevents a failover does not depend on the
+/// members.
+fn impossible(facts: &Facts, forecast: &Forecast) -> Option<String> {
+    let Forecast::None(blocker) = *forecast else {
+        return None;
+    };
+    let fact = match blocker {
+        Blocker::EtcdUnavailable => String::from("impossible, because etcd does not answer"),
+        Blocker::EtcdQuorum | Blocker::EtcdFull | Blocker::RecordUnreadable => {
+            format!("impossible, because {blocker}")
+        }
+        Blocker::Paused => format!("switched off, because {blocker}"),
+        Blocker::Forgotten | Blocker::NoStandby | Blocker::NoCandidate => return None,
+    };
+    Some(format!("{fact}. {}", remedy(facts, blocker)))
+}
+
+/// Which member replaces a leader that is not working and still holds the lock; without a final full stop.
+pub fn successor(facts: &Facts) -> String {
+    let leader = facts.leader().map_or("the leader", MemberName::as_str);
+    let names = match Forecast::of(facts) {
+        Forecast::Ready { successors, .. } => successors,
+        Forecast::None(Blocker::NoStandby | Blocker::NoCandidate) => Vec::new(),
+        Forecast::None(blocker) => return blocked(facts, blocker),
+        Forecast::Unknown => return format!("Repair {leader}: {UNKNOWN}"),
+    };
+    let (Some(first), who) = (names.first(), either(&names)) else {
+        return format!("No member can take over, so repair {leader}");
+    };
+    let record = facts.leader_record();
+    let Some(record) = record.filter(|record| record.state.as_deref() != Some(SILENT)) else {
+        let seconds = forecast::patience(facts);
+        return format!(
+            "{who} takes over within about {seconds} s, unless {leader} recovers first"
+        );
+    };
+    // Suggest a manual command, because the leader's agent responds and keeps renewing the lease
+    // even though its PostgreSQL is not working.
+    let command = by_hand(facts, first);
+    let limit = facts.config.native.primary_stall_timeout;
+    match record.trouble.is_some_and(Trouble::is_outage) && limit.0 > 0 {
+        true => format!(
+            "It requests a failover when that has lasted for {limit}, if a standby is healthy; {command} does so now"
+        ),
+        false => {
+            format!("It keeps the lock while its agent runs. {who} could take over: {command}")
+        }
+    }
+}
+
+fn without_leader(facts: &Facts, forecast: &Forecast) -> String {
+    match forecast {
+        // Do not suggest a manual failover: the keys in etcd may be outdated, so such a failover
+        // could lose commits.
+        Forecast::Ready { successors, .. } => format!(
+            "{} can take over; if no member does within {} s, `gardenctl explain` shows why",
+            either(successors),
+            facts.config.timing.ttl().as_secs(),
+        ),
+        Forecast::None(blocker) => blocked(facts, *blocker),
+        Forecast::Unknown => format!("At the moment {UNKNOWN}"),
+    }
+}
+
+fn by_hand(facts: &Facts, name: &MemberName) -> String {
+    format!("`gardenctl failover {} --candidate {name}`", facts.scope)
+}
+
+/// The member that would lose the fewest commits. A newer timeline counts more than any position.
+fn most_advanced<'f>(facts: &Facts, names: Vec<&'f MemberName>) -> Option<&'f MemberName> {
+    names.into_iter().max_by_key(|name| {
+        let record = facts.view.member(name);
+        record.map(|record| (record.timeline, record.position()))
+    })
+}
+
+/// Names the members that may have all acknowledged commits: the last leader and those of its synchronous
+/// standbys that do not run. `None` if all of them run.
+fn with_all_commits(facts: &Facts) -> Option<String> {
+    let sync = &facts.view.sync;
+    let owner = facts.view.record.as_ref().map(|entry| &entry.record.owner);
+    let leader = sync.leader.as_ref().or(owner);
+    let mut names: Vec<&str> = leader.into_iter().map(MemberName::as_str).collect();
+    let runs = |name: &str| {
+        facts
+            .standbys()
+            .any(|(member, record)| member.same_standby(name) && record.is_running())
+    };
+    names.extend(sync.standbys.iter().map(String::as_str));
+    names.retain(|name| !runs(name));
+    match names.as_slice() {
+        [] => leader.is_none().then(|| String::from("the last leader")),
+        names => Some(names.join(" or ")),
+    }
+}
+
+/// "a or b", or the number of standbys if there are more than three.
+fn either(names: &[MemberName]) -> String {
+    let names: Vec<&str> = names.iter().map(MemberName::as_str).collect();
+    match names.len() {
+        0..=3 => names.join(" or "),
+        count => format!("one of {count} standbys"),
+    }
+}

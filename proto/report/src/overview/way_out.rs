@@ -1,0 +1,153 @@
+//! The one step that restores writes in a cluster without a primary, and what it may lose.
+
+use super::{EtcdState, Facts};
+use crate::rest::live::SILENT;
+use proto::config::Tags;
+use proto::core::judge::{election, failsafe};
+use proto::dcs::{MemberRecord, Trouble};
+use proto::ids::MemberName;
+
+/// What an operator can do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum WayOut {
+    /// `gardenctl failover`.
+    Failover {
+        /// The member that would lose the fewest commits.
+        candidate: MemberName,
+        /// The members cannot verify that the old primary is down, so the operator must.
+        old_primary_is_down: bool,
+        /// `/sync` shows that the candidate has every synchronous commit.
+        is_complete: bool,
+    },
+    /// Only members with the tag `nofailover` run; this one has the most WAL.
+    RemoveTag(MemberName),
+    /// No PostgreSQL runs, and none is started in pause.
+    Resume,
+    /// No member that could be promoted runs.
+    StartMember,
+    /// etcd is unavailable or full.
+    RepairEtcd,
+    /// `/record` cannot be read.
+    DeleteRecord,
+}
+
+fn works(record: &MemberRecord) -> bool {
+    record.state.as_deref() != Some(SILENT) && !record.trouble.is_some_and(Trouble::is_outage)
+}
+
+impl WayOut {
+    /// `None` while the leader works.
+    pub fn of(facts: &Facts) -> Option<Self> {
+        let leads =
+            |record: &MemberRecord| record.is_primary() || facts.config.standby_cluster.is_some();
+        if facts
+            .leader_record()
+            .is_some_and(|record| record.is_running() && works(record) && leads(record))
+        {
+            return None;
+        }
+        if facts.etcd != EtcdState::Available {
+            return Some(Self::RepairEtcd);
+        }
+        if facts.view.record_garbled {
+            return Some(Self::DeleteRecord);
+        }
+        let is_tagged = |record: &MemberRecord| Tags(record.tags.clone()).nofailover();
+        let able = running(facts).filter(|(name, _)| !facts.heard.cannot_fence.contains(*name));
+        let best = able.max_by_key(|(name, record)| {
+            (
+                !is_tagged(record),
+                record.timeline,
+                record.position(),
+                facts.view.sync.lists(name),
+            )
+        });
+        Some(match best {
+            None if facts.config.pause && facts.members().any(|(_, record)| works(record)) => {
+                Self::Resume
+            }
+            None => Self::StartMember,
+            Some((name, record)) if is_tagged(record) => Self::RemoveTag(name.clone()),
+            Some((name, record)) => Self::Failover {
+                candidate: name.clone(),
+                old_primary_is_down: failsafe::second_primary(&facts.view, &facts.config, name).is_some()
+                    // The candidate refuses while it seems to get WAL from a primary without the lock.
+                    || (facts.leader().is_none() && facts.config.pause && record.replication_state.as_deref() == Some("streaming")),
+                is_complete: is_complete(facts, name, record),
+            },
+        })
+    }
+
+    /// The advice, without a final full stop.
+    pub fn text(&self, scope: &str) -> String {
+        match self {
+            Self::Failover {
+                candidate,
+                old_primary_is_down,
+                is_complete,
+            } => {
+                let (first, option) = match old_primary_is_down {
+                    true => (
+                        "make sure that PostgreSQL of the last leader is down and stays down, then ",
+                        " --old-primary-is-down",
+                    ),
+                    false => ("", ""),
+                };
+                let loss = match is_complete {
+                    true => String::from("No synchronous commit is lost"),
+                    false => String::from(
+                        "Acknowledged commits may be lost; starting the lost members instead avoids that",
+                    ),
+                };
+                format!(
+                    "{first}run `gardenctl failover {scope} --candidate {candidate}{option}`. {loss}"
+                )
+            }
+            Self::RemoveTag(name) => format!(
+                "remove the tag nofailover or failover_priority from the file of {name}, then run `gardenctl reload {scope} {name}`. Asynchronous commits that it has not received are lost"
+            ),
+            Self::Resume => format!(
+                "make sure that PostgreSQL of the last leader is down and stays down, then run `gardenctl resume {scope} \
+                 --old-primary-is-down`, so that the agents start PostgreSQL and elect a leader. No synchronous commit is lost"
+            ),
+            Self::StartMember => String::from(
+                "start or repair a member that has the data, because none can be promoted now. If all are lost, restore a backup",
+            ),
+            Self::RepairEtcd => String::from(
+                "repair etcd, as `gardenctl doctor` shows. If it still has its data, the members then elect a leader, and no synchronous commit is lost",
+            ),
+            Self::DeleteRecord => String::from(
+                "make sure that no PostgreSQL is a primary, then delete the cluster's key `record` with `etcdctl del`. The members then elect a leader, and no synchronous commit is lost",
+            ),
+        }
+    }
+}
+
+/// The standbys that report a WAL position. That includes one that accepts no connection before its promotion.
+fn running(facts: &Facts) -> impl Iterator<Item = (&MemberName, &MemberRecord)> {
+    facts
+        .standbys()
+        .filter(|(_, record)| works(record) && record.position().is_some())
+}
+
+/// Whether enough voters run and have no more WAL than the candidate. A member that knows a later state than etcd
+/// shows that `/sync` is outdated.
+fn is_complete(facts: &Facts, name: &MemberName, record: &MemberRecord) -> bool {
+    let (view, config) = (&facts.view, &facts.config);
+    let confirms = |(voter, its): &(&MemberName, &MemberRecord)| {
+        view.sync.lists(voter)
+            && !facts.heard.replaying.contains(*voter)
+            && its.timeline == record.timeline
+            && its.position() <= record.position()
+    };
+    let doubts = |report: &serde_json::Value| {
+        report.get("cause").and_then(|cause| cause.as_str())
+            == Some(proto::core::reason::Cause::NotLastPrimary.id())
+    };
+    election::sync_active(view, config)
+        && view.sync.lists(name)
+        && !config.pause
+        && !facts.reports.values().flatten().any(doubts)
+        && running(facts).filter(confirms).count() as u64
+            > u64::from(election::quorum(view, config))
+}

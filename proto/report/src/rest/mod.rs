@@ -1,0 +1,206 @@
+//! The status that a member publishes. REST responses, metrics and the member key are built from [`Published`] alone,
+//! so that no response waits for PostgreSQL, etcd or a lock.
+//!
+//! The rules of the REST API are pure functions of [`Published`]: which health check passes ([`health`]), what the
+//! documents contain ([`status`], [`cluster`], [`crate::metrics`]), and which requests are allowed ([`requests`],
+//! [`handover`]). The server in the agent does only the I/O.
+
+pub mod cluster;
+pub mod confirmation;
+pub mod failovers;
+#[cfg(test)]
+pub(crate) mod fixture;
+pub mod handover;
+pub mod health;
+pub mod json;
+pub mod live;
+pub mod preflight;
+pub mod profile;
+mod query;
+pub mod records;
+pub mod replay;
+pub mod requests;
+pub mod size;
+pub mod stamp;
+pub mod status;
+
+pub use cluster::cluster_document;
+pub use handover::{HandoverKind, HandoverRequest};
+pub use query::Query;
+pub use requests::{Reply, RestartBody};
+pub use status::{shown_role, shown_state, status_document};
+
+use proto::config::Settings;
+use proto::core::decision::LeaseGoal;
+use proto::core::judge::sync;
+use proto::core::reason::Cause;
+use proto::core::seen::{LocalPostgres, OperatorRequests, Preparation, Refusal, Sql};
+use proto::dcs::view::ClusterView;
+use proto::dcs::{PgRole, PgState, Trouble};
+use proto::ids::{Epoch, SystemId};
+use proto::time::{MonoTime, WallTime};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The status of a member at one moment. The agent's loop replaces it as a whole.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Published {
+    /// When this status was published. It must be renewed at least every `ttl`: see [`Published::as_of`].
+    pub at: MonoTime,
+    /// The settings in force.
+    pub settings: Arc<Settings>,
+    /// The keys of the cluster in etcd; `None` unless they were confirmed within the last `ttl`.
+    pub view: Option<Arc<ClusterView>>,
+    /// The cluster's keys in etcd as they were last read, however long ago.
+    #[serde(default)]
+    pub last_view: Option<Arc<ClusterView>>,
+    /// When the cached etcd keys were last known to be current; zero before the first time.
+    pub dcs_last_seen: WallTime,
+    /// The local PostgreSQL.
+    pub postgres: Arc<LocalPostgres>,
+    /// `state` as members and clients read it.
+    pub state: PgState,
+    /// `role` as members and clients read it.
+    pub role: PgRole,
+    /// Until when this member holds the leader lock. Each response compares this time with the clock (S16).
+    pub leader_until: Option<MonoTime>,
+    /// When this member's leader lease expires. Unlike `leader_until`, this time stays set during a
+    /// switchover.
+    #[serde(default)]
+    pub lease_until: Option<MonoTime>,
+    /// PostgreSQL accepts writes: it is not in recovery and is not being stopped.
+    #[serde(default)]
+    pub writable: bool,
+    /// Why checks for the primary return 503 although this member holds the lock: WAL recovered after a crash has not
+    /// reached a quorum yet (S9), or the leader can neither renew its lease nor commit.
+    #[serde(rename = "hold_back")]
+    pub unready: Option<String>,
+    /// Maintenance mode.
+    pub paused: bool,
+    /// Failsafe mode keeps the primary running without etcd. This member is that primary, or has
+    /// received its `POST /failsafe`.
+    pub failsafe_active: bool,
+    /// A watchdog is required and unusable.
+    pub watchdog_failed: bool,
+    /// The guardian's self-test forbids this member to take the lock.
+    #[serde(default)]
+    pub guardian_unfit: bool,
+    /// The highest epoch that this member knows.
+    pub epoch: Epoch,
+    /// This member remembers a later state of the cluster than etcd shows.
+    #[serde(default)]
+    pub etcd_outdated: bool,
+    /// The pending requests of operators.
+    #[serde(rename = "wishes")]
+    pub requests: OperatorRequests,
+    /// The name of the running operation on PostgreSQL, as the REST API shows it.
+    pub job: Option<String>,
+    /// The last switchover or failover request that this member has refused, with the reason.
+    #[serde(default)]
+    pub refused: Option<Refusal>,
+    /// The system identifier of the cluster.
+    pub system_id: Option<SystemId>,
+    /// When the next cycle of the agent's main loop is due, for `/liveness`.
+    pub next_run: MonoTime,
+    /// The name of the rule behind the agent's last decision, such as `leading`.
+    pub rule: String,
+    /// The log message of the last decision.
+    pub reason: String,
+    /// The cause of the failure that `reason` reports, if it is known.
+    #[serde(default)]
+    pub cause: Option<Cause>,
+    /// The leases to renew, according to the agent's last decision.
+    pub goal: Option<LeaseGoal>,
+    /// Duration of the last cycle in microseconds.
+    pub cycle_micros: u64,
+    /// What is wrong with this member's machine.
+    #[serde(default)]
+    pub trouble: Option<Trouble>,
+    /// The longest stall that this agent has measured since it started.
+    #[serde(default)]
+    pub longest_stall: Duration,
+    /// The failovers that made this member the leader.
+    #[serde(default)]
+    pub failovers: failovers::Failovers,
+    /// WAL files wait because archiving fails or hangs.
+    #[serde(default)]
+    pub archiving_failed: bool,
+    /// The work before a planned stop of this primary.
+    #[serde(default)]
+    pub preparation: Option<Box<Preparation>>,
+    /// How fast this standby replays its backlog.
+    #[serde(default)]
+    pub replay: replay::Replay,
+    /// Since when commits on this primary have waited for standbys.
+    #[serde(default)]
+    pub unconfirmed: confirmation::Unconfirmed,
+}
+
+impl Published {
+    /// Whether this primary acknowledges commits without a standby, although synchronous mode is on.
+    pub fn commits_alone(&self) -> bool {
+        matches!(&self.postgres.sql, Sql::Sample(sample) if sync::commits_alone(&self.settings.cluster, sample))
+    }
+
+    /// The status before the first decision: nothing is known.
+    pub fn starting(settings: Arc<Settings>, at: MonoTime) -> Self {
+        Self {
+            at,
+            settings,
+            view: None,
+            last_view: None,
+            dcs_last_seen: WallTime::default(),
+            postgres: Arc::default(),
+            state: PgState::Stopped,
+            role: PgRole::Uninitialized,
+            leader_until: None,
+            lease_until: None,
+            writable: false,
+            unready: None,
+            paused: false,
+            failsafe_active: false,
+            watchdog_failed: false,
+            guardian_unfit: false,
+            epoch: Epoch::default(),
+            etcd_outdated: false,
+            requests: OperatorRequests::default(),
+            job: None,
+            refused: None,
+            system_id: None,
+            next_run: at,
+            failovers: failovers::Failovers::default(),
+            archiving_failed: false,
+            preparation: None,
+            replay: replay::Replay::default(),
+            unconfirmed: confirmation::Unconfirmed::default(),
+            rule: String::new(),
+            reason: String::new(),
+            cause: None,
+            goal: None,
+            cycle_micros: 0,
+            trouble: None,
+            longest_stall: Duration::ZERO,
+        }
+    }
+
+    /// Whether this member holds the lock at `now`. This depends only on the clock, so that a stalled main loop cannot
+    /// keep `/primary` at 200 after the lease has ended (S16).
+    pub fn holds_lock(&self, now: MonoTime) -> bool {
+        self.leader_until.is_some_and(|until| now < until)
+    }
+
+    /// The part of the status that is still valid at `now`. A status older than `ttl` means that
+    /// the main loop has stalled. The cached etcd keys and PostgreSQL query results are then
+    /// removed, so that the member does not look healthy. The leader lock is kept, because it has
+    /// its own deadline.
+    pub fn as_of(self: &Arc<Self>, now: MonoTime) -> Arc<Self> {
+        if now.since(self.at) < self.settings.cluster.timing.ttl() {
+            return self.clone();
+        }
+        let mut aged = Self::clone(self);
+        aged.view = None;
+        Arc::make_mut(&mut aged.postgres).sql = Sql::None;
+        Arc::new(aged)
+    }
+}
