@@ -260,10 +260,10 @@ impl Journal {
     }
 }
 
+/// The serialized name, which stays when a variant is renamed.
 fn action_name(action: &proto::core::Action) -> String {
-    let shown = format!("{action:?}");
-    let end = shown.find(['(', ' ', '{']).unwrap_or(shown.len());
-    shown.get(..end).unwrap_or_default().to_owned()
+    let json = serde_json::to_string(action).unwrap_or_default();
+    json.split('"').nth(1).unwrap_or_default().to_owned()
 }
 
 struct FileWriter {
@@ -396,6 +396,14 @@ pub fn replay(text: &str) -> Vec<Replayed> {
 mod tests {
     use super::*;
     use proto::core::Action;
+
+    #[test]
+    fn actions_keep_their_released_names() {
+        assert_eq!(
+            action_name(&Action::CutOff(proto::ids::Epoch(1))),
+            "Promise"
+        );
+    }
 
     #[test]
     fn a_restarted_agent_shows_earlier_journal_entries() {
