@@ -77,8 +77,6 @@ impl Member {
                 self.postgres.prewarm(servers);
             }
             Action::Poolers(order) => self.order_poolers(order),
-            // A standby with `nofailover` gives up its slots, but this one needs them if the procedure is cancelled.
-            Action::Slots(_) if self.abstains_until.is_some() => {}
             Action::Slots(plan) => {
                 self.begin(Task::Slots);
                 self.postgres.slots(plan);

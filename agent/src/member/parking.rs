@@ -68,7 +68,7 @@ impl Member {
         };
         let mut tags = self.config.borrow().tags.clone();
         if now < until {
-            tags.0.insert("nofailover".into(), true.into());
+            tags.abstain();
         } else {
             self.abstains_until = None;
         }

@@ -10,6 +10,9 @@ use serde_json::{Map, Value};
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Tags(pub Map<String, Value>);
 
+/// The value of `nofailover` on a member that abstains.
+const TEMPORARY: &str = "temporary";
+
 impl Tags {
     fn truthy(&self, name: &str) -> bool {
         match self.0.get(name) {
@@ -52,6 +55,19 @@ impl Tags {
     /// Whether the member is excluded from promotion.
     pub fn nofailover(&self) -> bool {
         self.failover_priority() <= 0
+    }
+
+    /// Excludes the member from promotion while an upgrade or a restore stops the leader.
+    pub fn abstain(&mut self) {
+        if !self.nofailover() {
+            self.0.insert("nofailover".into(), TEMPORARY.into());
+        }
+    }
+
+    /// Like [`Self::nofailover`], but not for a member that only abstains. That one may lead a moment later, so it
+    /// needs its slots.
+    pub fn never_leads(&self) -> bool {
+        self.nofailover() && self.0.get("nofailover").is_none_or(|tag| tag != TEMPORARY)
     }
 
     /// Whether the member must not be a synchronous standby.

@@ -125,25 +125,13 @@ impl SlotInput<'_> {
         if name == self.me && self.leads() {
             return self.config.standby_cluster.is_none();
         }
-        let barred = self.tags_of(name).is_none_or(|t| t.nofailover());
+        let barred = self.tags_of(name).is_none_or(|t| t.never_leads());
         let streams = self.chain(name).is_some_and(|chain| {
             chain
                 .iter()
                 .all(|n| self.tags_of(n).is_none_or(|t| !t.nostream()))
         });
         !barred && streams && self.config.standby_cluster.is_none()
-    }
-
-    /// Whether `hot_standby_feedback` must be on: this member has logical slots, or a standby that
-    /// streams from it has.
-    pub fn needs_feedback(&self) -> bool {
-        let logical =
-            |slot: &(String, PermanentSlot)| matches!(slot.1, PermanentSlot::Logical { .. });
-        let below = |name: &MemberName| {
-            self.can_decode(name) && self.chain(name).is_some_and(|c| c.contains(self.me))
-        };
-        self.config.slots.iter().any(logical)
-            && (self.can_decode(self.me) || self.view.members.keys().any(below))
     }
 }
 
@@ -152,7 +140,7 @@ pub fn wanted(input: &SlotInput<'_>) -> WantedSlots {
     let mut wanted = WantedSlots::default();
     member_slots(input, &mut wanted);
     let own = input.me.slot_name();
-    if !input.tags.nofailover() || input.leads() {
+    if !input.tags.never_leads() || input.leads() {
         permanent_slots(input, &own, &mut wanted);
         let keeps = !input.config.member_slots_ttl.is_zero();
         for name in input
@@ -177,7 +165,7 @@ fn member_slots(input: &SlotInput<'_>, wanted: &mut WantedSlots) {
         me, view, config, ..
     } = *input;
     let leads = input.leads();
-    let everywhere = !config.member_slots_ttl.is_zero() && (leads || !input.tags.nofailover());
+    let everywhere = !config.member_slots_ttl.is_zero() && (leads || !input.tags.never_leads());
     for (name, entry) in &view.members {
         let tags = Tags(entry.record.tags.clone());
         if name == me || tags.nostream() {

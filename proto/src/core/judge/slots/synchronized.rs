@@ -25,7 +25,7 @@ pub fn synchronized_standby_slots(
             .is_some_and(|source| source != *me && view.members.contains_key(&source));
         // A failed primary's member key remains after the failover, and must not count as a standby.
         let standby = member.is_running() && !member.is_primary();
-        standby && !cascades && !tags.nofailover() && !tags.nostream()
+        standby && !cascades && !tags.never_leads() && !tags.nostream()
     };
     let members = view.members.iter();
     let members = members.filter(|(name, entry)| may_follow(name, &entry.record));

@@ -164,6 +164,12 @@ fn consumers_wait_for_each_standby_that_may_be_promoted() {
         "no nofailover, cascade or nostream"
     );
     assert_eq!(list(&cluster("pg2")), ["pg6"], "ready for its promotion");
+    for entry in leader.view.members.values_mut() {
+        let mut tags = Tags(entry.record.tags.clone());
+        tags.abstain();
+        entry.record.tags = tags.published();
+    }
+    assert_eq!(list(&leader), ["pg2", "pg6"], "they only abstain");
     leader.view.members.remove(&MemberName::from("pg6"));
     assert_eq!(list(&leader), ["pg2"], "lost");
     leader.view.sync.standbys = vec!["pg6".into()];

@@ -364,11 +364,15 @@ fn without_use_slots_only_managed_slots_are_dropped() {
 }
 
 #[test]
-fn hot_standby_feedback_is_needed_on_members_with_logical_slots_and_their_upstreams() {
-    let needs = |me: &str| node(me).ask(|input| input.needs_feedback());
-    assert!(needs("pg2") && needs("pg4"));
-    assert!(needs("pg3"), "pg4 streams through it");
-    assert!(!needs("pg5"));
+fn a_member_that_abstains_keeps_its_slots() {
+    let mut node = node("pg2");
+    let before = node.ask(wanted);
+    let mut tags = Tags::default();
+    tags.abstain();
+    assert!(tags.nofailover());
+    let entry = node.view.members.get_mut(&node.me).expect("a member");
+    entry.record.tags = tags.published();
+    assert_eq!(node.ask(wanted), before);
 }
 
 #[test]
