@@ -1,5 +1,6 @@
 //! An outage of etcd together with one more fault, and members that `/failsafe` does not list.
 
+use super::steps::BlockedRecovery;
 use super::synchronous;
 use crate::networked::{BEYOND_TTL, Fixture, scene};
 use anyhow::{Result, ensure};
@@ -57,6 +58,38 @@ fn the_primary_survives_a_restart_of_its_agent_during_an_outage() {
         scene.member(0)?.check_until("/primary", 200).await?;
         scene.cluster.start_etcd().await?;
         scene.recovers_without_loss().await
+    });
+}
+
+#[test]
+fn a_recovery_that_outlasts_the_lease_ends_with_a_primary_during_an_outage() {
+    scene(2, json!({}), async |scene| {
+        outage(&scene).await?;
+        let blocked = BlockedRecovery::new(scene.member(0)?)?;
+        Fault::KillPostmaster(0).inject(&scene.cluster)?;
+        scene.does_not_lead(1, BEYOND_LEASE).await?;
+        blocked.release()?;
+        scene.continues_without_loss().await
+    });
+}
+
+#[test]
+fn a_change_of_failsafe_mode_that_the_leader_has_missed_makes_no_second_primary() {
+    scene(2, json!({ "failsafe_mode": true }), async |scene| {
+        let (cluster, standby) = (&scene.cluster, scene.member(1)?);
+        standby.stop_agent()?;
+        let alone = |list: &Value| list["node1"].is_string() && list["node2"].is_null();
+        cluster.key_until("failsafe", "only node1", alone).await?;
+        scene
+            .primary_survives(BEYOND_LEASE, async { scene.cut_off(0) })
+            .await?;
+        cluster
+            .ctl_ok(&["edit-config", "--force", "--set", "failsafe_mode=false"])
+            .await?;
+        standby.start()?;
+        standby.sql_until("SELECT 1", "1").await?;
+        scene.does_not_lead(1, 2 * BEYOND_TTL).await?;
+        scene.continues_without_loss().await
     });
 }
 

@@ -1,11 +1,11 @@
 //! Requests for a switchover or a failover.
 
-use super::steps::suspend;
+use super::steps::{BlockedRecovery, suspend};
 use super::{quorum, synchronous};
 use crate::networked::scene;
 use chaos_tests::netns::Cut;
 use chaos_tests::operate::NOTICED;
-use chaos_tests::{session, wait};
+use chaos_tests::{Fault, session, wait};
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::sleep;
@@ -103,5 +103,28 @@ fn a_manual_failover_interrupts_a_restart_that_hangs_in_its_stop() {
             done = failover => done?,
         }
         scene.continues_without_loss().await
+    });
+}
+
+#[test]
+fn a_manual_failover_interrupts_a_start_that_hangs() {
+    scene(2, json!({}), async |scene| {
+        let leader = scene.member(0)?;
+        let _blocked = BlockedRecovery::new(leader)?;
+        let since = leader.log_bytes();
+        Fault::KillPostmaster(0).inject(&scene.cluster)?;
+        wait::until("the recovery", NOTICED, || async {
+            let log = leader.log_since(since);
+            log.contains("database system was interrupted")
+                .then_some(())
+                .ok_or(log)
+        })
+        .await?;
+        scene
+            .cluster
+            .ctl_ok(&["failover", "--force", "--candidate", "node2"])
+            .await?;
+        scene.writes_on(&[1]).await?;
+        scene.one_primary()
     });
 }
