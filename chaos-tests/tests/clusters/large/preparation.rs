@@ -7,6 +7,7 @@ use anyhow::{Result, ensure};
 use chaos_tests::steps::SETTLE_LIMIT;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use serde_json::{Value, json};
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
@@ -167,5 +168,26 @@ fn a_requested_failover_waits_neither_for_the_preparation_nor_for_the_shutdown_c
         };
         in_checkpoint(&scene, switchover, failover).await?;
         scene.recovers_without_loss().await
+    });
+}
+
+#[test]
+fn commits_continue_when_synchronous_mode_is_turned_off_during_the_checkpoint() {
+    scene(2, quorum(), async |scene| {
+        scene.lists("node2").await?;
+        let (cluster, leader) = (&scene.cluster, scene.member(0)?);
+        let turn_off = async {
+            cluster.patch(json!({ "synchronous_mode": false })).await?;
+            cluster.key_until("sync", "no key", Value::is_null).await?;
+            // A second change shows that the agent has reloaded PostgreSQL since.
+            cluster
+                .patch(json!({ "postgresql": { "parameters": { "work_mem": "7MB" } } }))
+                .await?;
+            leader.sql_until("SHOW work_mem", "7MB").await?;
+            leader.sql("CREATE TABLE confirmed ()").await.map(drop)
+        };
+        let restart = cluster.ctl_ok(&["restart", "garden", "node1", "--force"]);
+        in_checkpoint(&scene, restart, turn_off).await?;
+        leader.sql_until("SHOW synchronous_standby_names", "").await
     });
 }

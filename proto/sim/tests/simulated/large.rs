@@ -108,3 +108,26 @@ fn a_candidate_that_falls_behind_during_the_preparation_is_replaced() {
     ];
     always(large(3, "quorum", &faults), |run| run.promotions == 1);
 }
+
+/// Synchronous mode is switched off during the first checkpoint of a new leader.
+fn switched_off_in_a_checkpoint(more: &[(Kind, usize, u64, u64)]) -> Plan {
+    let faults = [(SyncMode, 0, 15_000, 100_000), (PowerLoss, 0, 0, 115_000)];
+    let mut plan = large(3, "quorum", &[&faults, more].concat());
+    // This value chooses `false`.
+    plan.faults[0].dice = 1;
+    plan
+}
+
+#[test]
+fn switching_synchronous_mode_off_during_a_checkpoint_blocks_no_commit() {
+    always(switched_off_in_a_checkpoint(&[]), |run| {
+        run.reached("long-checkpoint") && run.pause < 10 * SEC
+    });
+}
+
+/// The worst case.
+#[test]
+fn commits_resume_with_the_end_of_that_checkpoint_if_the_standby_is_lost() {
+    let plan = switched_off_in_a_checkpoint(&[(CutPg, 1, 45_000, 70_000)]);
+    always(plan, |run| (10 * SEC..30 * SEC).contains(&run.pause));
+}

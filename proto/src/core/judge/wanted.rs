@@ -4,7 +4,7 @@
 //! can construct.
 
 use super::standby_names::placeholder;
-use super::sync::SyncStep;
+use super::sync::{SyncStep, SyncWait};
 use super::{quorum, sync};
 use crate::config::{ClusterConfig, SyncMode};
 use crate::core::seen::{AppliedConf, SqlSample};
@@ -54,7 +54,8 @@ fn names(role: Role<'_>, config: &ClusterConfig) -> Option<String> {
             })
         }
         Role::Primary(SyncStep::SetNames(names), _) => Some(names.clone()),
-        Role::Primary(_, sample) => managed.then(|| sample.synchronous_standby_names.clone()),
+        Role::Primary(step, sample) => (managed || *step == SyncStep::Wait(SyncWait::Checkpoint))
+            .then(|| sample.synchronous_standby_names.clone()),
     }
 }
 

@@ -145,6 +145,8 @@ pub enum SyncWait {
     Return(Vec<MemberName>),
     /// The last usable standby is gone, but another may have connected since the latest sample.
     NewSample,
+    /// Synchronous mode is off, but the names stay until the agent's checkpoint has ended.
+    Checkpoint,
 }
 
 /// A name as its member key spells it; names are compared without regard to case in PostgreSQL and in
@@ -361,9 +363,16 @@ pub fn pre_promotion(view: &ClusterView, me: &MemberName, strict: bool) -> PrePr
 
 /// The next step when synchronous mode was switched off: `/sync` is deleted first. `Settled` means
 /// that the operator's own `synchronous_standby_names` may be applied.
-pub fn switch_off(sync: &SyncRecord) -> SyncStep {
-    if sync.modified.is_some() {
+///
+/// WAL senders confirm nothing once the names are empty, and commits keep waiting until the checkpointer has reloaded.
+/// So the names outlast an immediate checkpoint. At worst their standbys are lost, and commits wait for its end anyway.
+pub fn switch_off(input: &SyncInput<'_>) -> SyncStep {
+    let shown = input.sample.synchronous_standby_names.as_str();
+    let has_own_names = !shown.is_empty() && input.written == Some(shown);
+    if input.view.sync.modified.is_some() {
         SyncStep::DeleteKey
+    } else if has_own_names && input.in_flight.contains(&Task::Checkpoint) {
+        SyncStep::Wait(SyncWait::Checkpoint)
     } else {
         SyncStep::Settled
     }

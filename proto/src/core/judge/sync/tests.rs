@@ -1,7 +1,7 @@
 use super::world::{World, world};
 use super::*;
 use crate::core::judge::standby_names::parse_names;
-use crate::ids::{Revision, STRICT_PLACEHOLDER};
+use crate::ids::STRICT_PLACEHOLDER;
 use crate::wal::Lsn;
 use serde_json::{Value, json};
 
@@ -396,13 +396,15 @@ fn a_primary_starts_with_the_standby_names_from_the_sync_key() {
 
 #[test]
 fn switching_off_deletes_the_key_before_anything_else() {
-    let mut record = SyncRecord {
-        modified: Some(Revision(3)),
-        ..SyncRecord::default()
-    };
-    assert_eq!(switch_off(&record), SyncStep::DeleteKey);
-    record.modified = None;
-    assert_eq!(switch_off(&record), SyncStep::Settled);
+    let mut w = world(json!({}), &["a"]).ruled_by(|input, _| switch_off(input));
+    w.key(&["a"], 0);
+    w.names("a");
+    w.in_flight.insert(Task::Checkpoint);
+    assert_eq!(w.step(), SyncStep::DeleteKey);
+    w.view.sync = SyncRecord::default();
+    assert_eq!(w.step(), SyncStep::Wait(SyncWait::Checkpoint));
+    w.in_flight.clear();
+    assert_eq!(w.step(), SyncStep::Settled);
 }
 
 /// Wherever a sequence is interrupted by a restart of the agent, and whichever standbys are running, it reaches the

@@ -44,7 +44,7 @@ pub fn replicate_synchronously(cx: &mut Context, sample: &SqlSample) {
         config: &cx.settings.cluster,
     };
     let step = match cx.settings.cluster.synchronous_mode {
-        SyncMode::Off => sync::switch_off(&view.sync),
+        SyncMode::Off => sync::switch_off(&input),
         SyncMode::On => sync::step_on(&input, &mut cx.memory.sync),
         SyncMode::Quorum => quorum::step_quorum(&input, &mut cx.memory.sync),
     };
