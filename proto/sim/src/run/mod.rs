@@ -335,10 +335,12 @@ fn settle(world: &mut World, plan: &Plan) {
 /// Whether only an operator can promote any of the members that have data.
 fn no_member_is_eligible(world: &World, plan: &Plan) -> bool {
     let has_data = |n: &usize| world.nodes[*n].disk.dir == DataDir::Initialised;
-    // The operator who discards a copy that has led must promote the diverged original.
-    (0..plan.shape.nodes).filter(has_data).all(|n| {
-        world.is_unknown_to_the_leader(n) || (plan.has(Kind::Cloned) && world.has_diverged(n))
-    })
+    let mut members = (0..plan.shape.nodes).filter(has_data);
+    let is_unknown = |n| world.is_unknown_to_the_leader(n);
+    // Diverged members cannot replace a last leader that was a discarded copy, or that has a new name (S20).
+    let lacks_leader =
+        plan.has(Kind::Cloned) || (plan.has(Kind::Renamed) && members.clone().any(is_unknown));
+    members.all(|n| is_unknown(n) || (lacks_leader && world.has_diverged(n)))
 }
 
 /// L7: no failover without a fault, and no more failovers than the faults justify.

@@ -97,3 +97,17 @@ fn a_leader_that_was_shut_down_leads_again_under_a_new_name() {
         run.reached("member-renamed") && !run.reached("operator-names-candidate")
     });
 }
+
+#[test]
+fn an_operator_promotes_a_lost_leader_under_a_new_name_if_the_other_member_has_diverged() {
+    let faults = [
+        (Isolate, 0, 0, 60_000),
+        (Isolate, 1, 15_000, 45_000),
+        (Renamed, 1, 30_000, 60_000),
+    ];
+    with_seeds(
+        5,
+        Plan::written(Shape::of(&USUAL, 2, "off"), &faults),
+        |run| run.reached("operator-names-candidate"),
+    );
+}
