@@ -61,8 +61,16 @@ pub async fn whole(cluster: &Cluster) -> Result<&Member> {
 /// # Errors
 /// When a variable is not set, or the cluster does not start.
 pub async fn upgradable(builder: Builder, layout: Layout) -> Result<Cluster> {
+    upgradable_from(15, builder, layout).await
+}
+
+/// Like [`upgradable`], with another old major version.
+///
+/// # Errors
+/// When a variable is not set, or the cluster does not start.
+pub async fn upgradable_from(old: u32, builder: Builder, layout: Layout) -> Result<Cluster> {
     let cluster = prepare(builder)?;
-    for version in [15, 18] {
+    for version in [old, 18] {
         let name = format!("GARDEN_POSTGRES_{version}");
         let dir = std::env::var_os(&name)
             .with_context(|| format!("set {name} to the directory of that version's programs"))?;
@@ -71,12 +79,12 @@ pub async fn upgradable(builder: Builder, layout: Layout) -> Result<Cluster> {
         symlink(staged.postgres, cluster.dir().join(format!("pg{version}")))?;
     }
     for member in cluster.members() {
-        let data_dir = (layout != Layout::Plain).then(|| member.dir.join("15/main"));
+        let data_dir = (layout != Layout::Plain).then(|| member.dir.join(format!("{old}/main")));
         member.edit(
-            &json!({"postgresql": {"bin_dir": cluster.dir().join("pg15"), "data_dir": data_dir}}),
+            &json!({"postgresql": {"bin_dir": cluster.dir().join(format!("pg{old}")), "data_dir": data_dir}}),
         )?;
         if layout == Layout::Debian {
-            member.edit(&json!({"postgresql": {"config_dir": member.dir.join("etc/15/main"), "pg_ident": ["users root postgres"]}}))?;
+            member.edit(&json!({"postgresql": {"config_dir": member.dir.join(format!("etc/{old}/main")), "pg_ident": ["users root postgres"]}}))?;
         }
     }
     start(cluster).await

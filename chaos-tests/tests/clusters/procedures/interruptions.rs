@@ -1,4 +1,4 @@
-//! Kills the command, the leader's machine, or both, after each step.
+//! Kills the command, the leader's machine, both, or a standby's machine, after each step.
 
 use super::{builder, has_rows, runs_version, writer};
 use anyhow::{Result, ensure};
@@ -24,6 +24,13 @@ enum Victim {
     Command,
     Machine,
     Both,
+    Standby,
+}
+
+impl Victim {
+    fn includes_command(self) -> bool {
+        matches!(self, Self::Command | Self::Both)
+    }
 }
 
 /// Runs the command until `moment`, and returns when it has ended.
@@ -42,12 +49,17 @@ async fn interrupt(cluster: &Cluster, args: &[&str], moment: &str, victim: Victi
             .ok_or_else(printed)
     })
     .await?;
-    if victim != Victim::Machine {
+    if victim.includes_command() {
         command.signal(Signal::SIGKILL)?;
     }
-    if victim != Victim::Command {
-        leader.lose()?;
-        leader.start()?;
+    let machine = match victim {
+        Victim::Command => None,
+        Victim::Machine | Victim::Both => Some(leader),
+        Victim::Standby => cluster.members().iter().find(|m| m.name != leader.name),
+    };
+    if let Some(machine) = machine {
+        machine.lose()?;
+        machine.start()?;
     }
     ensure!(
         command.wait(BOOTSTRAP_LIMIT).is_some(),
@@ -76,7 +88,7 @@ async fn upgrades(victim: Victim, layout: Layout) -> Result<()> {
         let writer = writer(&cluster).await?;
         let mut earlier = writer.ledger();
         interrupt(&cluster, &UPGRADE, moment, victim).await?;
-        if victim != Victim::Machine {
+        if victim.includes_command() {
             earlier = writer.ledger();
         }
         if victim != Victim::Both {
@@ -128,6 +140,14 @@ fn an_upgrade_continues_after_a_crash_of_the_leader() {
 }
 
 #[test]
+fn an_upgrade_continues_after_a_crash_of_a_standby() {
+    cluster_test(
+        "upgrade_standby",
+        upgrades(Victim::Standby, Layout::Packaged),
+    );
+}
+
+#[test]
 fn an_upgrade_goes_back_after_the_death_of_both() {
     cluster_test("upgrade_both", upgrades(Victim::Both, Layout::Debian));
 }
@@ -140,6 +160,11 @@ fn a_restore_continues_after_the_death_of_its_command() {
 #[test]
 fn a_restore_continues_after_a_crash_of_the_leader() {
     cluster_test("restore_machine", restores(Victim::Machine));
+}
+
+#[test]
+fn a_restore_continues_after_a_crash_of_a_standby() {
+    cluster_test("restore_standby", restores(Victim::Standby));
 }
 
 #[test]
@@ -171,5 +196,35 @@ fn an_abandoned_upgrade_is_explained_and_begins_again_after_a_failover() {
         cluster.ctl_ok(&UPGRADE).await?;
         runs_version(&cluster, "18").await?;
         has_rows(&cluster, writer.stop().await).await
+    });
+}
+
+/// Follows docs/reference/procedures.md.
+#[test]
+fn the_old_data_starts_again_if_etcd_is_lost_after_pg_upgrade() {
+    cluster_test("upgrade_etcd_lost", async {
+        let cluster = upgradable(builder()?, Layout::Plain).await?;
+        let (leader, writer) = (whole(&cluster).await?, writer(&cluster).await?);
+        interrupt(&cluster, &UPGRADE, CONVERTING, Victim::Command).await?;
+        let state = leader.dir.join("data.garden/procedure.json");
+        wait::until("the end of pg_upgrade", BOOTSTRAP_LIMIT, || async {
+            let text = std::fs::read_to_string(&state).unwrap_or_default();
+            text.contains("\"upgraded\"").then_some(()).ok_or(text)
+        })
+        .await?;
+        let ledger = writer.stop().await;
+        chaos_tests::store::wipe(&cluster).await?;
+        for member in cluster.members() {
+            member.stop_agent()?;
+            std::fs::remove_file(member.dir.join("data.garden/procedure.json"))?;
+        }
+        let control = leader.data_dir().join("global/pg_control");
+        std::fs::rename(control.with_extension("old"), control)?;
+        std::fs::remove_dir_all(leader.dir.join("data.staged"))?;
+        for member in cluster.members() {
+            member.start()?;
+        }
+        has_rows(&cluster, ledger).await?;
+        runs_version(&cluster, "15").await
     });
 }

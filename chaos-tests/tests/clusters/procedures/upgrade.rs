@@ -1,10 +1,10 @@
-//! Upgrades from PostgreSQL 15 to 18.
+//! Upgrades to PostgreSQL 18.
 
 use super::{VERSION, builder, has_rows, refused, runs_version, writer};
 use anyhow::{Context, ensure};
 use chaos_tests::pgbench::Pgbench;
 use chaos_tests::pgbouncer::{self, PgBouncer};
-use chaos_tests::procedures::{Layout, UPGRADE, amcheck, upgradable, whole};
+use chaos_tests::procedures::{Layout, UPGRADE, amcheck, upgradable, upgradable_from, whole};
 use chaos_tests::{checker, cluster_test};
 use serde_json::json;
 
@@ -210,6 +210,29 @@ fn strict_mode_returns_with_the_first_standby_even_if_another_clone_fails() {
             cluster.key("procedure").await? == before,
             "a declined --back has taken over"
         );
+        Ok(())
+    });
+}
+
+#[test]
+fn from_version_17_a_logical_slot_is_kept_and_its_unread_changes_are_not_lost() {
+    cluster_test("upgrade_slot", async {
+        const READ: &str = "SELECT count(*) FROM pg_logical_slot_get_changes('cdc', NULL, NULL) WHERE data LIKE '%orders%'";
+        let logical = builder()?.members(2).configure(|settings| {
+            settings.dynamic = json!({"ignore_slots": [{"name": "cdc"}], "postgresql": {"parameters": {"wal_level": "logical"}}});
+        });
+        let cluster = upgradable_from(17, logical, Layout::Plain).await?;
+        let leader = whole(&cluster).await?;
+        leader
+            .sql("SELECT pg_create_logical_replication_slot('cdc', 'test_decoding')")
+            .await?;
+        leader.sql("CREATE TABLE orders AS SELECT 7").await?;
+        refused(&cluster, &UPGRADE, "has not consumed the WAL").await?;
+        ensure!(whole(&cluster).await?.sql(READ).await? == "1");
+        cluster.ctl_ok(&UPGRADE).await?;
+        runs_version(&cluster, "18").await?;
+        leader.sql("INSERT INTO orders VALUES (8)").await?;
+        ensure!(leader.sql(READ).await? == "1");
         Ok(())
     });
 }
