@@ -7,7 +7,9 @@ use crate::access::cluster::Cluster;
 use crate::access::contacts::Contacts;
 use crate::access::poolers::Poolers;
 use crate::error::{CtlResult, says};
+use proto::config::ClusterConfig;
 use proto::dcs::{Compare, Key, Op, Txn};
+use proto::ids::MemberName;
 use proto::wal::{Lsn, Timeline};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -74,24 +76,45 @@ impl Record {
     }
 }
 
+/// The configuration of this cluster after a promotion. That of a standby cluster always has synchronous mode off.
+pub fn promoted(cluster: &Cluster) -> ClusterConfig {
+    let mut document = cluster.view.config.document().cloned().unwrap_or_default();
+    document.remove(STANDBY);
+    ClusterConfig::parse(&document)
+}
+
 /// Replaces keys of the dynamic configuration; null removes a key.
 ///
 /// # Errors
 /// When the configuration has changed since `cluster` was read, or the outcome is unknown.
 pub async fn write(cluster: &Cluster, changes: &[(&str, Value)]) -> CtlResult<()> {
+    write_under(cluster, None, changes).await
+}
+
+/// As [`write()`], and also fails if `leader` is given and no longer leads.
+pub async fn write_under(
+    cluster: &Cluster,
+    leader: Option<&MemberName>,
+    changes: &[(&str, Value)],
+) -> CtlResult<()> {
     let config = &cluster.view.config;
     if let Some((mut document, modified)) = config.document().cloned().zip(config.modified()) {
         for (key, value) in changes {
             garden_config::merge::set(&mut document, &[key], value.clone());
         }
         let put = Op::put(Key::Config, Value::Object(document).to_string());
-        let txn = Txn::when(vec![Compare::Unchanged(Key::Config, modified)], vec![put]);
+        let mut txn = Txn::when(vec![Compare::Unchanged(Key::Config, modified)], vec![put]);
+        txn.when
+            .extend(leader.map(|name| Compare::Value(Key::Leader, name.to_string())));
         if cluster.commit(&txn).await? {
             return Ok(());
         }
     }
     says(
-        "the dynamic configuration was changed concurrently",
+        match leader {
+            None => "the dynamic configuration was changed concurrently",
+            Some(_) => "the leader or the dynamic configuration was changed concurrently",
+        },
         "run the command again",
     )
 }

@@ -2,7 +2,7 @@
 
 use super::record::{self, KEY, Record, STANDBY, Stage};
 use super::wait::{self, Site, number, text};
-use super::{detour, identity, proof, survey};
+use super::{detour, identity, proof, survey, way_back};
 use crate::access::poolers::Poolers;
 use crate::args::SwitchoverSite;
 use crate::error::{CtlResult, says};
@@ -191,12 +191,10 @@ pub async fn follow(source: Site<'_>, target: Site<'_>) -> CtlResult<()> {
 }
 
 /// Rules out the commit, and makes the source an independent cluster again.
-pub async fn cancel(source: Site<'_>, record: &Record) -> CtlResult<()> {
-    record::write(
-        source.cluster,
-        &[record.at(Stage::Cancelled), (STANDBY, Value::Null)],
-    )
-    .await
+pub async fn cancel(source: Site<'_>, args: &SwitchoverSite, record: &Record) -> CtlResult<()> {
+    let leader = way_back::required_leader(source, Duration::from_secs(args.timeout)).await?;
+    let changes = [record.at(Stage::Cancelled), (STANDBY, Value::Null)];
+    record::write_under(source.cluster, leader.as_ref(), &changes).await
 }
 
 /// Lets the clients continue on the source's primary.

@@ -1,7 +1,7 @@
 //! Refuses a switchover that could not finish, before anything stops.
 
 use super::proof;
-use super::record::Record;
+use super::record::{Record, promoted};
 use super::wait::{self, Site, number};
 use crate::access::cluster::Cluster;
 use crate::access::poolers::Poolers;
@@ -12,7 +12,7 @@ use crate::say;
 use garden_client::postgres::session::{Session, SessionKind, connect};
 use garden_client::postgres::{Address, CONNECT_LIMIT};
 use garden_report::rest::profile::Slot;
-use proto::config::{PermanentSlot, SyncMode};
+use proto::config::PermanentSlot;
 use proto::wal::{Lsn, Timeline};
 use std::time::Duration;
 use tokio::net::TcpStream;
@@ -35,9 +35,9 @@ pub async fn check(
         );
     }
     refuse_target(target.cluster, args)?;
-    let (here, there) = (&source.cluster.config, &target.cluster.config);
+    let (here, there) = (&source.cluster.config, promoted(target.cluster));
     if here.is_synchronous()
-        && (there.synchronous_mode == SyncMode::Off || target.cluster.standbys().next().is_none())
+        && (!there.is_synchronous() || target.cluster.standbys().next().is_none())
     {
         say!("Warning: commits are synchronous here, but will not be in the other site.");
     } else if here.is_synchronous()
@@ -172,7 +172,7 @@ fn refuse_target(target: &Cluster, args: &SwitchoverSite) -> CtlResult<()> {
             "remove standby_cluster.recovery_min_apply_delay there",
         );
     }
-    let is_strict = config.synchronous_mode != SyncMode::Off && config.synchronous_mode_strict;
+    let is_strict = promoted(target).is_synchronous() && config.synchronous_mode_strict;
     if is_strict && target.standbys().next().is_none() {
         return says(
             "the other site has synchronous_mode_strict and no standby, so it could not commit",

@@ -50,17 +50,30 @@ impl Site<'_> {
         members: &Contacts,
         endpoint: &str,
     ) -> Check<BTreeMap<MemberName, Value>> {
+        let responses = self.responses(members, endpoint).await.into_iter();
+        responses.map(|(name, body)| Ok((name, body?))).collect()
+    }
+
+    /// The response of each of these members to a `GET` request, or why there is none.
+    pub async fn responses(
+        self,
+        members: &Contacts,
+        endpoint: &str,
+    ) -> BTreeMap<MemberName, Check<Value>> {
         let scope = &self.cluster.scope;
         let responses = self
             .session
             .ask_all(scope, members, Some(endpoint), QUESTION_LIMIT)
             .await;
         let document = |name: &MemberName| match responses.get(name) {
-            Some(Ok(response)) => Ok((name.clone(), response.json().unwrap_or_default())),
+            Some(Ok(response)) => Ok(response.json().unwrap_or_default()),
             Some(Err(err)) => Err(format!("{name} does not respond: {}", chain(err))),
             None => Err(format!("{name} does not respond")),
         };
-        members.keys().map(document).collect()
+        members
+            .keys()
+            .map(|name| (name.clone(), document(name)))
+            .collect()
     }
 
     /// The current leader, and its response to a `GET` request.

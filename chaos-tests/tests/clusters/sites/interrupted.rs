@@ -1,10 +1,12 @@
 //! The command, a member or the link fails in the middle of a switchover.
 
 use super::{ends, is_over, loses_nothing, start};
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use chaos_tests::pgbench::Pgbench;
 use chaos_tests::sites::Swap;
-use chaos_tests::{Member, cluster_test};
+use chaos_tests::steps::SETTLE_LIMIT;
+use chaos_tests::{Member, cluster_test, wait};
+use serde_json::{Value, json};
 
 pub async fn kill_at(swap: Swap<'_>, options: &[&str], step: &str) -> Result<()> {
     let run = swap.watch(options, |line, command| {
@@ -89,6 +91,52 @@ fn a_switchover_goes_back_only_before_its_commit() {
                 &routed,
             )?;
             is_over(&sites, swap, true).await
+        })
+        .await
+    });
+}
+
+#[test]
+fn going_back_promotes_no_member_that_may_lack_synchronous_commits() {
+    cluster_test("site_back_unlisted", async {
+        let sites = start().await?;
+        let swap = sites.settle().await?;
+        let (cluster, primary) = (&swap.from.cluster, swap.primary);
+        let other = cluster.members().iter().find(|m| m.name != primary.name);
+        let other = other.context("there is no standby")?;
+        other
+            .reconfigure(&json!({"tags": {"nosync": true}}))
+            .await?;
+        let unlisted = |sync: &Value| sync["sync_standby"].is_null();
+        cluster.key_until("sync", "no standby", unlisted).await?;
+        loses_nothing(&sites, async {
+            kill_at(swap, &[], "[3/6]").await?;
+            primary.sql_until("SELECT pg_is_in_recovery()", "t").await?;
+            primary.lose()?;
+            let leads = |leader: &Value| *leader == other.name;
+            cluster.key_until("leader", &other.name, leads).await?;
+            let back = ["--back", "--timeout", "2"];
+            ends(
+                swap.run(&back).await?,
+                false,
+                "could lose synchronous commits",
+            )?;
+
+            primary.start()?;
+            primary.sql_until("SELECT pg_is_in_recovery()", "t").await?;
+            let switchover = ["switchover", "--force", "--candidate", &primary.name];
+            wait::until("the switchover", SETTLE_LIMIT, || async {
+                cluster
+                    .ctl_ok(&switchover)
+                    .await
+                    .map_err(|err| err.to_string())
+            })
+            .await?;
+            ends(swap.run(&back).await?, true, "in this site is the primary")?;
+            other
+                .reconfigure(&json!({"tags": {"nosync": false}}))
+                .await?;
+            is_over(&sites, swap, false).await
         })
         .await
     });

@@ -38,6 +38,8 @@ fn each_obstacle_is_named_while_the_primary_keeps_running() {
             .cluster
             .patch(json!({"synchronous_mode": "quorum"}))
             .await?;
+        let (_, printed) = swap.run(&["--dry-run"]).await?;
+        ensure!(!printed.contains("Warning: commits"), "{printed}");
 
         let stuck = session::client(sites.bouncer.port).await?;
         stuck.batch_execute("BEGIN; SELECT 1").await?;
