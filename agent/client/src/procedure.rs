@@ -73,6 +73,8 @@ pub struct Procedure {
     pub back: bool,
     /// Set by the commit of the way back: the highest timeline that the abandoned data has used.
     pub abandoned: Option<Timeline>,
+    /// Set by the commit of the way back: the system identifier of the new data, and its last leader.
+    pub new_data: Option<(SystemId, MemberName)>,
     /// The REST URLs of all members. A parked member has no key in etcd.
     pub members: BTreeMap<MemberName, String>,
     /// The member that creates the new data directory.
@@ -132,7 +134,7 @@ impl Procedure {
 pub enum Step {
     /// Look for obstacles, and rehearse an upgrade. This is the only step before `/procedure` exists.
     Survey(Goal),
-    /// Confirm that the member takes part, and report whether it could return to its old data.
+    /// Confirm that the member takes part, and report which data it has.
     Status,
     /// Record the old and the new paths.
     Begin,
@@ -194,4 +196,6 @@ pub struct Report {
     pub identity: Option<(SystemId, Timeline)>,
     /// Whether the old data and its programs still exist.
     pub has_old: bool,
+    /// Whether the new data is in place, and was never set aside.
+    pub has_new: bool,
 }

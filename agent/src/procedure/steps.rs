@@ -96,6 +96,7 @@ async fn with_state(
         (Step::Status, ..) => {
             return Ok(Report {
                 has_old: directories::has_old(state),
+                has_new: state.switched && !state.abandoned().exists(),
                 ..Report::default()
             });
         }
@@ -112,9 +113,10 @@ async fn with_state(
         (Step::SwitchBack, true, _) => return switch_back(programs, procedure, state).await,
         (Step::Switch, false, _) if state.switched => {}
         (Step::SwitchBack, false, _) if !state.switched => {}
-        (Step::Park, ..) | (Step::Unpark, false, _) => {}
-        (Step::Unpark, true, _) => {
-            state.parked = false;
+        (Step::Park | Step::Unpark, false, _) => {}
+        // An earlier command may have died after `Unpark` was stored, and before this process was replaced.
+        (Step::Park | Step::Unpark, true, _) => {
+            state.parked = order.step == Step::Park;
             state.save()?;
         }
         (Step::Review, false, _) => return review(programs).await,

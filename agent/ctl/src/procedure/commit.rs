@@ -10,6 +10,7 @@ use proto::dcs::{ClusterView, Compare, Key, Op, RecordState, SyncRecord, Txn};
 use proto::ids::{MemberName, SystemId};
 use proto::wal::Timeline;
 use serde_json::Value;
+use std::collections::BTreeMap;
 
 /// Why the new data must not replace the old, now that all members are parked.
 fn objection(
@@ -44,16 +45,17 @@ pub fn forward(
     Ok(adopt(
         cluster,
         system,
-        &procedure.origin,
+        (&procedure.origin, &procedure.members),
         procedure.strict_meanwhile,
     ))
 }
 
-/// Gives the cluster this identifier, and forgets the previous WAL. `leader` is the only member with all commits.
+/// Gives the cluster this identifier, and forgets the previous WAL. `leader` is the only member with all commits, and
+/// `urls` has its REST URL.
 pub fn adopt(
     cluster: &Cluster,
     system: SystemId,
-    leader: &MemberName,
+    (leader, urls): (&MemberName, &BTreeMap<MemberName, String>),
     strict: Option<bool>,
 ) -> Txn {
     let mut txn = set_strict(cluster, strict);
@@ -67,6 +69,12 @@ pub fn adopt(
         txn.then.retain(|op| *op != Op::Delete(Key::Sync));
         txn.then
             .push(Op::put(Key::Sync, SyncRecord::value(leader, &[], 0)));
+    }
+    // With `failsafe_mode: true`, a parked member leaves the list, and an unlisted one may not lead.
+    if let (Some(mut list), Some(url)) = (cluster.view.failsafe.clone(), urls.get(leader))
+        && list.members.insert(leader.clone(), url.clone()).is_none()
+    {
+        txn.then.push(Op::put(Key::Failsafe, list.to_value()));
     }
     txn
 }

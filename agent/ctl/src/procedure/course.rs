@@ -1,7 +1,7 @@
 //! What both commands do alike: continue after an interruption, go back, and finish.
 
 use super::run::{Run, primary, stored};
-use super::status;
+use super::{commit, status};
 use crate::access::cluster::Cluster;
 use crate::access::session::Session;
 use crate::args::{Course, Group};
@@ -9,6 +9,7 @@ use crate::error::{CtlError, CtlResult, chain, declined, says};
 use crate::output::console::confirm;
 use crate::say;
 use garden_client::procedure::{Goal, Procedure, Stage, Step};
+use proto::ids::{MemberName, SystemId};
 
 /// What a command line finds.
 pub enum Found<'a> {
@@ -50,10 +51,12 @@ pub async fn open<'a>(
         };
     };
     let is_early = course.finish && !matches!(procedure.stage, Stage::Done | Stage::Finish);
+    let revoked = revocable(course, &procedure).filter(|_| goal == Some(procedure.goal));
+    let revokes = revoked.is_some();
     if procedure.goal.command() != name
         || course.dry_run
         || is_early
-        || goal.is_some_and(|goal| !continues(&procedure, goal))
+        || goal.is_some_and(|goal| !revokes && !continues(&procedure, goal))
     {
         return says(
             format!("`{}` is not finished", status::command(procedure.goal)),
@@ -61,16 +64,17 @@ pub async fn open<'a>(
         );
     }
     procedure.goal = goal.unwrap_or(procedure.goal);
-    if goal.is_some() && procedure.back {
+    if goal.is_some() && procedure.back && !revokes {
         keep_new_data(&cluster, &mut procedure);
     }
     // The question comes before the claim, which ends a command that is still running.
     let turns = course.back && gives_up_writes(&cluster, course, &procedure)?;
     let mut run = Run::claim(session, course, cluster, procedure).await?;
-    let result = match goal {
-        None if course.back => run.back(turns).await,
-        None => run.finish().await,
-        Some(_) => run.settle().await,
+    let result = match (goal, revoked) {
+        (None, _) if course.back => run.back(turns).await,
+        (None, _) => run.finish().await,
+        (Some(_), Some(new_data)) => run.revoke_back(new_data).await,
+        (Some(_), None) => run.settle().await,
     };
     run.advised(result)?;
     Ok(match (goal, run.procedure.stage) {
@@ -97,6 +101,15 @@ fn keep_new_data(cluster: &Cluster, procedure: &mut Procedure) {
     {
         procedure.leader = entry.record.owner.clone();
     }
+}
+
+/// The identifier and the last leader of the new data, if `--to` may cancel a `--back` that has committed. The member
+/// that was to lead with the old data must be given up.
+pub fn revocable(course: &Course, procedure: &Procedure) -> Option<(SystemId, MemberName)> {
+    let is_out = |name: &MemberName| course.without.contains(&name.to_string());
+    let waits = procedure.stage == Stage::Start && is_out(&procedure.leader);
+    let new_data = procedure.new_data.clone();
+    new_data.filter(|(_, last)| waits && !is_out(last))
 }
 
 /// Whether `--back` needs a commit of its own. The operator must agree to that.
@@ -151,6 +164,27 @@ impl Run<'_> {
             self.end().await?;
         }
         Ok(())
+    }
+
+    /// Commits the new data again, if all members that take part still have it.
+    async fn revoke_back(&mut self, (system, leader): (SystemId, MemberName)) -> CtlResult<()> {
+        let reports = self.agents.all(Step::Status, None).await?;
+        if let Some((name, _)) = reports.iter().find(|(_, report)| !report.has_new) {
+            return says(
+                format!("{name} has returned to its old data already"),
+                "repair a member that has the old data",
+            );
+        }
+        self.until_unlocked().await?;
+        let urls = self.procedure.members.clone();
+        let change = |next: &mut Procedure| {
+            (next.back, next.leader) = (false, leader.clone());
+            (next.abandoned, next.new_data) = (None, None);
+        };
+        self.save_with(change, |cluster| {
+            Ok(commit::adopt(cluster, system, (&leader, &urls), None))
+        })
+        .await
     }
 
     /// Carries out the stages from `Stop` to `Done`.

@@ -116,6 +116,7 @@ pub fn draft(
         stage: Stage::Prepare,
         back: false,
         abandoned: None,
+        new_data: None,
         members,
         leader: origin.clone(),
         origin,

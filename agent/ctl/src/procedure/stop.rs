@@ -8,13 +8,20 @@ use crate::say;
 use futures_util::future::join_all;
 use garden_client::procedure::{ABSTENTION, Procedure, Stage, Step};
 use hyper::Method;
+use proto::dcs::Initialize;
 use proto::ids::MemberName;
-use proto::wal::Timeline;
+use proto::wal::{Lsn, Timeline};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
 /// A primary's clean shutdown waits for its standbys, so they need only a moment to report its last record.
 const RESERVE_LIMIT: Duration = Duration::from_secs(5);
+
+/// Whether a standby has the leader's WAL up to its end. One on another timeline may be further and still lack commits.
+fn has_all_wal(standby: Option<(Timeline, Lsn)>, leader: Option<(Timeline, Lsn)>) -> bool {
+    let both = standby.zip(leader);
+    both.is_some_and(|((timeline, position), (last, end))| timeline == last && position >= end)
+}
 
 impl Run<'_> {
     /// Does the slow parts of the shutdown while clients still work, and enters the stage.
@@ -154,9 +161,8 @@ impl Run<'_> {
             Vec::from_iter((!procedure.goal.is_upgrade()).then(|| record.owner.clone()));
         loop {
             for (name, report) in self.agents.all(Step::Position, Some(&record.owner)).await? {
-                let has_all = record
-                    .final_position
-                    .is_some_and(|(_, end)| report.position >= Some(end));
+                let timeline = self.cluster.view.member(&name).and_then(|key| key.timeline);
+                let has_all = has_all_wal(timeline.zip(report.position), record.final_position);
                 if has_all && procedure.eligible.contains(&name) {
                     reserves.push(name);
                 }
@@ -222,10 +228,15 @@ impl Run<'_> {
             Some(name) => Ok(name.clone()),
             None => says(
                 "no member that takes part has the complete old data and its programs",
-                format!(
-                    "keep the new data with `{}`",
-                    super::status::command(self.procedure.goal)
-                ),
+                match self.procedure.abandoned.is_none()
+                    || super::course::revocable(self.course, &self.procedure).is_some()
+                {
+                    true => format!(
+                        "keep the new data with `{}`, and repeat any --without",
+                        super::status::command(self.procedure.goal)
+                    ),
+                    false => String::from("repair a member that has the old data"),
+                },
             ),
         }
     }
@@ -242,19 +253,28 @@ impl Run<'_> {
             .view
             .highest_timeline()
             .unwrap_or(Timeline::FIRST);
+        let view = &self.cluster.view;
+        let new_data = match (self.procedure.abandoned, &view.initialize, &view.record) {
+            (None, Some(Initialize::System(new)), Some(last)) => {
+                Some((*new, last.record.owner.clone()))
+            }
+            _ => self.procedure.new_data.clone(),
+        };
+        let urls = self.procedure.members.clone();
         let change = |next: &mut Procedure| {
+            next.new_data = new_data;
             (next.stage, next.leader, next.strict_meanwhile) =
                 (Stage::Start, reserve.clone(), None);
             next.abandoned = next.abandoned.max(Some(used));
         };
         self.save_with(change, |cluster| {
-            Ok(commit::adopt(cluster, system, &reserve, strict))
+            Ok(commit::adopt(cluster, system, (&reserve, &urls), strict))
         })
         .await
     }
 
     /// Waits until the key of a lost leader has expired.
-    async fn until_unlocked(&mut self) -> CtlResult<()> {
+    pub async fn until_unlocked(&mut self) -> CtlResult<()> {
         self.refresh().await?;
         let Some(leader) = self.cluster.leader() else {
             return Ok(());
@@ -264,5 +284,19 @@ impl Run<'_> {
             now.view.leader.is_none().then_some(())
         })
         .await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_diverged_standby_is_no_way_back() {
+        let at = |timeline, position| Some((Timeline(timeline), Lsn(position)));
+        assert!(has_all_wal(at(2, 100), at(2, 100)));
+        for standby in [at(1, 200), at(3, 200), at(2, 99), None] {
+            assert!(!has_all_wal(standby, at(2, 100)), "{standby:?}");
+        }
     }
 }

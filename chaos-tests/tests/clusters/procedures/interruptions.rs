@@ -20,7 +20,7 @@ const MOMENTS: [&str; 7] = [
 const CONVERTING: &str = "this member is parked";
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Victim {
+pub(super) enum Victim {
     Command,
     Machine,
     Both,
@@ -34,7 +34,12 @@ impl Victim {
 }
 
 /// Runs the command until `moment`, and returns when it has ended.
-async fn interrupt(cluster: &Cluster, args: &[&str], moment: &str, victim: Victim) -> Result<()> {
+pub(super) async fn interrupt(
+    cluster: &Cluster,
+    args: &[&str],
+    moment: &str,
+    victim: Victim,
+) -> Result<()> {
     let leader = whole(cluster).await?;
     let since = leader.log_bytes();
     let (mut command, output) = spawn_ctl(cluster, args)?;
@@ -73,7 +78,7 @@ async fn interrupt(cluster: &Cluster, args: &[&str], moment: &str, victim: Victi
     Ok(())
 }
 
-async fn go_back(cluster: &Cluster, name: &str) -> Result<()> {
+pub(super) async fn go_back(cluster: &Cluster, name: &str) -> Result<()> {
     cluster.ctl_ok(&[name, "--back", "--force"]).await?;
     cluster
         .ctl_ok(&[name, "--finish", "--force"])

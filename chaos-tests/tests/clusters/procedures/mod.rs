@@ -3,6 +3,7 @@
 mod interruptions;
 mod restore;
 mod upgrade;
+mod way_back;
 
 use anyhow::{Result, ensure};
 use chaos_tests::procedures::whole;

@@ -1,0 +1,85 @@
+//! `--back` in the states that an interruption or a second fault leaves.
+
+use super::interruptions::{Victim, go_back, interrupt};
+use super::{VERSION, builder, has_rows, refused, runs_version, writer};
+use anyhow::{Context, Result, ensure};
+use chaos_tests::procedures::{Layout, UPGRADE, upgradable, whole};
+use chaos_tests::steps::BOOTSTRAP_LIMIT;
+use chaos_tests::{Cluster, Member, checker, cluster_test, wait};
+use serde_json::{Value, json};
+
+/// The leader, and the last of the other members.
+async fn roles(cluster: &Cluster) -> Result<(&Member, &Member)> {
+    let leader = whole(cluster).await?;
+    let standby = cluster.members().iter().rfind(|m| m.name != leader.name);
+    Ok((leader, standby.context("there is no standby")?))
+}
+
+#[test]
+fn a_parked_member_leads_although_it_has_left_the_failsafe_list() {
+    cluster_test("back_failsafe", async {
+        let builder = builder()?.members(2);
+        let builder = builder.configure(|s| s.dynamic = json!({"failsafe_mode": true}));
+        let cluster = upgradable(builder, Layout::Plain).await?;
+        let ledger = writer(&cluster).await?.stop().await;
+        interrupt(&cluster, &UPGRADE, "step Unpark", Victim::Command).await?;
+        let alone = |list: &Value| list.as_object().is_some_and(|list| list.len() == 1);
+        cluster.key_until("failsafe", "one member", alone).await?;
+        go_back(&cluster, "upgrade").await?;
+        runs_version(&cluster, "15").await?;
+        has_rows(&cluster, ledger).await
+    });
+}
+
+/// Otherwise a restart of its agent would run the abandoned data.
+#[test]
+fn a_member_whose_unparking_was_stored_but_not_carried_out_is_parked_again() {
+    cluster_test("back_unparked", async {
+        let cluster = upgradable(builder()?.members(2), Layout::Plain).await?;
+        let file = roles(&cluster)
+            .await?
+            .1
+            .dir
+            .join("data.garden/procedure.json");
+        interrupt(&cluster, &UPGRADE, "step Unpark", Victim::Command).await?;
+        let mut state: Value = serde_json::from_slice(&std::fs::read(&file)?)?;
+        state["parked"] = false.into();
+        std::fs::write(&file, state.to_string())?;
+        let parked = wait::until("the stored parking", BOOTSTRAP_LIMIT, || async {
+            let text = std::fs::read_to_string(&file).unwrap_or_default();
+            let state: Value = serde_json::from_str(&text).unwrap_or_default();
+            (state["parked"] == true).then_some(()).ok_or(text)
+        });
+        tokio::try_join!(parked, go_back(&cluster, "upgrade")).map(drop)
+    });
+}
+
+#[test]
+fn the_new_data_is_kept_if_the_only_old_data_does_not_start() {
+    cluster_test("back_revoked", async {
+        let cluster = upgradable(builder()?.members(2), Layout::Plain).await?;
+        let (leader, reserve) = roles(&cluster).await?;
+        cluster.ctl_ok(&UPGRADE).await?;
+        let ledger = writer(&cluster).await?.stop().await;
+        std::fs::remove_dir_all(reserve.dir.join("data.before/pg_xact"))?;
+        let back = ["upgrade", "--back", "--force", "--timeout", "5"];
+        refused(&cluster, &back, "does not lead").await?;
+        refused(&cluster, &UPGRADE, "is not finished").await?;
+
+        reserve.lose()?;
+        let gone = format!("members/{}", reserve.name);
+        cluster.key_until(&gone, "no key", Value::is_null).await?;
+        let without = ["--without", &reserve.name];
+        refused(
+            &cluster,
+            &[&back[..], &without].concat(),
+            "keep the new data",
+        )
+        .await?;
+        cluster.ctl_ok(&[&UPGRADE[..], &without].concat()).await?;
+        leader.sql_until(VERSION, "18").await?;
+        leader.sql("CREATE TABLE writable ()").await?;
+        ensure!(checker::missing(leader.postgres_port, &[ledger]).await? == 0);
+        Ok(())
+    });
+}
