@@ -73,6 +73,19 @@ fn a_leader_survives_a_restart_of_its_agent_without_etcd() {
 }
 
 #[test]
+fn a_restarted_agent_recovers_its_asynchronous_primary_without_etcd() {
+    let faults = [
+        (EtcdDown, 0, 0, 40_000),
+        (AgentCrash, 0, 12_000, 1_000),
+        (PgCrash, 0, 20_000, 1_000),
+    ];
+    always(
+        Plan::written(Shape::of(&DEFAULTS, 3, "off"), &faults),
+        |outcome| outcome.reached("recover-primary") && outcome.promotions == 0,
+    );
+}
+
+#[test]
 fn a_standby_that_reboots_without_etcd_streams_again() {
     let faults = [(EtcdDown, 0, 0, 40_000), (PowerLoss, 1, 12_000, 500)];
     always(

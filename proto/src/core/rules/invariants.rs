@@ -6,7 +6,7 @@
 use crate::config::Settings;
 use crate::core::decision::{Action, Decision};
 use crate::core::judge::standby_names::parse_names;
-use crate::core::judge::tenure;
+use crate::core::judge::{offline, tenure};
 use crate::core::reason::Reason;
 use crate::core::seen::{Job, Memory, Observation, Process, RESPONSE_LIMIT, Sql, Task};
 use crate::dcs::{Key, LeaseRecord, Op, PgRole, RecordState};
@@ -38,6 +38,9 @@ pub enum Violation {
 /// # Errors
 /// The first condition that does not hold.
 pub fn check(o: &Observation, m: &Memory, s: &Settings, d: &Decision) -> Result<(), Violation> {
+    // Without etcd, the keys that the disk remembers are all that the decision could read.
+    let from_disk = offline::observation(o, m, s);
+    let o = from_disk.as_ref().unwrap_or(o);
     let c = Checked { o, m, s, d };
     let opens = c.orders(|a| {
         matches!(
