@@ -230,7 +230,15 @@ impl World {
             let theirs = &self.nodes[m].disk;
             let standby =
                 self.is_fit(m) && self.nodes[m].pg.in_recovery && self.checks.latest != Some(m);
-            standby && (theirs.branch, theirs.replay) == place && self.net.both(Plane::Agent, n, m)
+            // A member that is being restarted takes no lock, and preferences only delay the others.
+            let idle = self.nodes[m]
+                .agent
+                .as_ref()
+                .is_some_and(|a| a.job.is_none());
+            standby
+                && idle
+                && (theirs.branch, theirs.replay) == place
+                && self.net.both(Plane::Agent, n, m)
         };
         let backlog = self.conditions.checkpoint > 0 && disk.replay + (1 << 20) < disk.flush;
         let all_may_lead = self.config.synchronous_mode != proto::config::SyncMode::On;
