@@ -23,14 +23,24 @@ fn a_leader_that_recovers_slowly_from_a_power_cut_is_not_replaced() {
     });
 }
 
-#[test]
-fn a_crash_of_the_primary_costs_no_member_without_pg_rewind() {
+fn crash_without_pg_rewind(members: u16) {
     let dynamic = json!({ "synchronous_mode": true, "postgresql": { "use_pg_rewind": false } });
-    scene(2, dynamic, async |scene| {
+    scene(members, dynamic, async |scene| {
         steps::diverge(&scene.cluster, 0).await?;
         Fault::KillPostmaster(0).inject(&scene.cluster)?;
         scene.recovers_without_loss().await
     });
+}
+
+#[test]
+fn a_crash_of_the_primary_costs_no_member_without_pg_rewind() {
+    crash_without_pg_rewind(2);
+}
+
+/// With two standbys, only the missing rewind keeps the leader from handing over.
+#[test]
+fn a_crash_of_the_primary_costs_none_of_three_members_without_pg_rewind() {
+    crash_without_pg_rewind(3);
 }
 
 /// The WAL ends within a record. The standby reports what it has received, and the restarted leader reports the end of

@@ -10,6 +10,7 @@ use chaos_tests::{Builder, cluster_test, disks, session};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 use tokio_postgres::Client;
 
 /// Both standbys have the same WAL, but a query keeps node2 from replaying the last 40 MB. That lasts as long as the
@@ -54,6 +55,19 @@ fn a_failover_prefers_the_standby_with_a_healthy_disk() {
         scene.caught_up(2).await?;
         scene.member(0)?.lose()?;
         scene.is_successor("node3").await?;
+        scene.continues_without_loss().await
+    });
+}
+
+/// A standby that has reconnected can confirm a commit twice, so the other one may lack it.
+#[test]
+fn without_slots_one_of_two_synchronous_standbys_does_not_lead_alone() {
+    let dynamic = json!({ "synchronous_mode": true, "synchronous_node_count": 2, "postgresql": { "use_slots": false } });
+    scene(3, dynamic, async |scene| {
+        scene.lists("node2,node3").await?;
+        scene.power_cut(&[0, 2])?;
+        scene.does_not_lead(1, Duration::from_secs(25)).await?;
+        scene.member(2)?.start()?;
         scene.continues_without_loss().await
     });
 }
