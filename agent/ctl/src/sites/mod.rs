@@ -253,7 +253,7 @@ impl Run<'_> {
             }
             (Step::Promote, Some(record)) => steps::promote(source, target?, record).await,
             (Step::Route, Some(record)) => steps::route(source, target?, args, record).await,
-            (Step::Cancel, Some(record)) => steps::cancel(source, args, record).await,
+            (Step::Cancel, Some(record)) => steps::cancel(source, target.ok(), args, record).await,
             (Step::Reopen, Some(record)) => {
                 steps::reopen(source, target.ok().filter(|_| !self.target_lost), record).await
             }

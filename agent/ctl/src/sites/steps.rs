@@ -2,7 +2,7 @@
 
 use super::record::{self, KEY, Record, STANDBY, Stage};
 use super::wait::{self, Site, number, text};
-use super::{detour, identity, proof, survey, way_back};
+use super::{TARGET_LIMIT, detour, identity, proof, survey, way_back};
 use crate::access::poolers::Poolers;
 use crate::args::SwitchoverSite;
 use crate::error::{CtlResult, says};
@@ -191,8 +191,20 @@ pub async fn follow(source: Site<'_>, target: Site<'_>) -> CtlResult<()> {
 }
 
 /// Rules out the commit, and makes the source an independent cluster again.
-pub async fn cancel(source: Site<'_>, args: &SwitchoverSite, record: &Record) -> CtlResult<()> {
+pub async fn cancel(
+    source: Site<'_>,
+    target: Option<Site<'_>>,
+    args: &SwitchoverSite,
+    record: &Record,
+) -> CtlResult<()> {
     let leader = way_back::required_leader(source, Duration::from_secs(args.timeout)).await?;
+    // During a long wait, an operator may have given the source up and promoted the target.
+    if let Some(target) = target.filter(|_| leader.is_some())
+        && let Ok(now) = wait::until(TARGET_LIMIT, async || target.read().await).await
+        && now.config.standby_cluster.is_none()
+    {
+        return Ok(());
+    }
     let changes = [record.at(Stage::Cancelled), (STANDBY, Value::Null)];
     record::write_under(source.cluster, leader.as_ref(), &changes).await
 }

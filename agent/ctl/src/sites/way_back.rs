@@ -12,7 +12,7 @@ use proto::config::{ClusterConfig, Tags};
 use proto::core::judge::election::{self, Race};
 use proto::core::seen::{LastLocked, PeerAnswer, PeerStatus};
 use proto::ids::MemberName;
-use proto::wal::Timeline;
+use proto::wal::{Lsn, Timeline};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -50,8 +50,10 @@ async fn elected(source: Site<'_>, config: &ClusterConfig) -> Check<MemberName> 
     for (name, status) in source.responses(&now.contacts(), "patroni").await {
         let status = status.and_then(|status| {
             let timeline = number(&status, "/timeline").and_then(|n| n.try_into().ok());
+            // A commit is acknowledged when it is received, which may be long before it is replayed.
+            let received = Lsn(number(&status, "/xlog/received_location").unwrap_or(0));
             Ok(PeerStatus {
-                position: proof::replayed(&name, &status, None)?,
+                position: proof::replayed(&name, &status, None)?.max(received),
                 timeline: timeline.map(Timeline),
                 ..PeerStatus::default()
             })
