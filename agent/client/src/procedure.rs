@@ -196,6 +196,6 @@ pub struct Report {
     pub identity: Option<(SystemId, Timeline)>,
     /// Whether the old data and its programs still exist.
     pub has_old: bool,
-    /// Whether the new data is in place, and was never set aside.
+    /// Whether the member has the new data or waits for it, and has not returned to the old.
     pub has_new: bool,
 }

@@ -49,6 +49,9 @@ pub(super) fn switch(state: &mut State) -> Result<()> {
     }
     if state.staging().exists() {
         rename(&state.staging(), &state.new.data_dir)?;
+    } else if state.abandoned().exists() && !state.new.data_dir.exists() {
+        // The way back was cancelled after this member had taken it.
+        rename(&state.abandoned(), &state.new.data_dir)?;
     }
     state.use_paths(true)
 }
@@ -170,6 +173,18 @@ mod tests {
             end(&state, false).expect("ended");
             assert_eq!(in_use(&state).as_deref(), Some("old"));
             assert!(!state.abandoned().exists() && !state.staging().exists());
+        }
+    }
+
+    #[test]
+    fn a_member_can_go_back_a_second_time() {
+        let root = tempfile::tempdir().expect("a directory");
+        let mut state = converted(root.path(), "data");
+        for _ in 0..2 {
+            switch(&mut state).expect("switched");
+            assert_eq!(in_use(&state).as_deref(), Some("new"));
+            switch_back(&mut state, false).expect("switched back");
+            assert_eq!(in_use(&state).as_deref(), Some("old"));
         }
     }
 

@@ -96,7 +96,7 @@ async fn with_state(
         (Step::Status, ..) => {
             return Ok(Report {
                 has_old: directories::has_old(state),
-                has_new: state.switched && !state.abandoned().exists(),
+                has_new: (state.switched || order.parked) && !state.abandoned().exists(),
                 ..Report::default()
             });
         }

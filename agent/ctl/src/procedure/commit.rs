@@ -6,6 +6,7 @@ use crate::access::cluster::Cluster;
 use crate::error::{CtlResult, says};
 use crate::keys::adopt_upgrade;
 use garden_client::procedure::Procedure;
+use proto::core::judge::failsafe;
 use proto::dcs::{ClusterView, Compare, Key, Op, RecordState, SyncRecord, Txn};
 use proto::ids::{MemberName, SystemId};
 use proto::wal::Timeline;
@@ -70,8 +71,10 @@ pub fn adopt(
         txn.then
             .push(Op::put(Key::Sync, SyncRecord::value(leader, &[], 0)));
     }
-    // With `failsafe_mode: true`, a parked member leaves the list, and an unlisted one may not lead.
+    // With `failsafe_mode: true`, a parked member leaves the list, and an unlisted one may not lead. That must stay so
+    // while the last leader may be continuing without etcd (guarantee S20).
     if let (Some(mut list), Some(url)) = (cluster.view.failsafe.clone(), urls.get(leader))
+        && !failsafe::may_continue_without(&cluster.view, &cluster.config, leader)
         && list.members.insert(leader.clone(), url.clone()).is_none()
     {
         txn.then.push(Op::put(Key::Failsafe, list.to_value()));

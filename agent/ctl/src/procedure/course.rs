@@ -90,24 +90,26 @@ fn continues(procedure: &Procedure, goal: Goal) -> bool {
         && (procedure.goal == goal || (!goal.is_upgrade() && procedure.stage == Stage::Prepare))
 }
 
-/// Cancels a `--back` that has not committed. The member that has led last starts first.
+/// Cancels a `--back` that has not committed.
 fn keep_new_data(cluster: &Cluster, procedure: &mut Procedure) {
     (procedure.stage, procedure.back) = (Stage::Start, false);
-    if let Some(entry) = cluster
-        .view
-        .record
-        .as_ref()
-        .filter(|entry| Some(entry.record.epoch) != procedure.stopped)
-    {
-        procedure.leader = entry.record.owner.clone();
-    }
+    procedure.leader = last_leader(cluster, procedure);
+}
+
+/// The member that has led last with the new data, or that was to lead first.
+pub fn last_leader(cluster: &Cluster, procedure: &Procedure) -> MemberName {
+    let record = cluster.view.record.as_ref().map(|entry| &entry.record);
+    let since = record.filter(|record| Some(record.epoch) != procedure.stopped);
+    since
+        .map_or(&procedure.leader, |record| &record.owner)
+        .clone()
 }
 
 /// The identifier and the last leader of the new data, if `--to` may cancel a `--back` that has committed. The member
 /// that was to lead with the old data must be given up.
 pub fn revocable(course: &Course, procedure: &Procedure) -> Option<(SystemId, MemberName)> {
     let is_out = |name: &MemberName| course.without.contains(&name.to_string());
-    let waits = procedure.stage == Stage::Start && is_out(&procedure.leader);
+    let waits = matches!(procedure.stage, Stage::Stop | Stage::Start) && is_out(&procedure.leader);
     let new_data = procedure.new_data.clone();
     new_data.filter(|(_, last)| waits && !is_out(last))
 }
@@ -176,9 +178,25 @@ impl Run<'_> {
             );
         }
         self.until_unlocked().await?;
+        // The commit of `--back` has deleted the timelines, so this one was reserved for a promotion of the old data.
+        if self.cluster.view.highest_timeline().is_some() {
+            let lost = &self.procedure.leader;
+            if !self.procedure.goal.is_upgrade() {
+                return says(
+                    format!(
+                        "{lost} may have archived a later timeline than that of the restored data"
+                    ),
+                    "repair a member that has the old data",
+                );
+            }
+            say!("{lost} may have accepted writes since --back. They will be lost.");
+            if !self.approved("Are you sure you want to return to the new data?")? {
+                return declined("Aborted, no data was changed");
+            }
+        }
         let urls = self.procedure.members.clone();
         let change = |next: &mut Procedure| {
-            (next.back, next.leader) = (false, leader.clone());
+            (next.stage, next.back, next.leader) = (Stage::Start, false, leader.clone());
             (next.abandoned, next.new_data) = (None, None);
         };
         self.save_with(change, |cluster| {

@@ -8,6 +8,7 @@ use crate::say;
 use futures_util::future::join_all;
 use garden_client::procedure::{Stage, Step};
 use proto::config::Tags;
+use proto::core::judge::failsafe;
 use proto::ids::MemberName;
 use serde_json::Value;
 use std::time::Duration;
@@ -61,6 +62,11 @@ impl Run<'_> {
         say!("Starting {chosen}.");
         if self.agents.urls.contains_key(&chosen) {
             self.unpark(&chosen).await?;
+        }
+        if let Some(why) =
+            failsafe::second_primary(&self.cluster.view, &self.cluster.config, &chosen)
+        {
+            say!("{chosen} waits for `gardenctl failover --candidate {chosen}`. {why}.");
         }
         let leader = self.until(&chosen, "lead", self.timeout(), primary).await?;
         let mut standbys: Vec<_> = self

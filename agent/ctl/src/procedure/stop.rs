@@ -1,7 +1,7 @@
 //! The stage `Stop`: parks all members, and commits. The leader stops first, so that the standbys get all its WAL.
 
-use super::commit;
 use super::run::{Run, primary};
+use super::{commit, course};
 use crate::access::poolers::Poolers;
 use crate::error::{CtlResult, says};
 use crate::say;
@@ -156,7 +156,7 @@ impl Run<'_> {
                 "check etcd with `gardenctl doctor`",
             );
         };
-        let (procedure, began) = (&self.procedure, Instant::now());
+        let (procedure, began) = (self.procedure.clone(), Instant::now());
         let mut reserves =
             Vec::from_iter((!procedure.goal.is_upgrade()).then(|| record.owner.clone()));
         loop {
@@ -181,6 +181,7 @@ impl Run<'_> {
                 );
             }
             tokio::time::sleep(RESERVE_LIMIT / 50).await;
+            self.refresh().await?;
         }
     }
 
@@ -229,7 +230,7 @@ impl Run<'_> {
             None => says(
                 "no member that takes part has the complete old data and its programs",
                 match self.procedure.abandoned.is_none()
-                    || super::course::revocable(self.course, &self.procedure).is_some()
+                    || course::revocable(self.course, &self.procedure).is_some()
                 {
                     true => format!(
                         "keep the new data with `{}`, and repeat any --without",
@@ -253,10 +254,9 @@ impl Run<'_> {
             .view
             .highest_timeline()
             .unwrap_or(Timeline::FIRST);
-        let view = &self.cluster.view;
-        let new_data = match (self.procedure.abandoned, &view.initialize, &view.record) {
-            (None, Some(Initialize::System(new)), Some(last)) => {
-                Some((*new, last.record.owner.clone()))
+        let new_data = match (self.procedure.abandoned, &self.cluster.view.initialize) {
+            (None, Some(Initialize::System(new))) => {
+                Some((*new, course::last_leader(&self.cluster, &self.procedure)))
             }
             _ => self.procedure.new_data.clone(),
         };

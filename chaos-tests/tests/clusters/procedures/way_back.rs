@@ -31,6 +31,34 @@ fn a_parked_member_leads_although_it_has_left_the_failsafe_list() {
     });
 }
 
+#[test]
+fn the_old_data_waits_for_an_operator_if_the_last_leader_may_continue_without_etcd() {
+    cluster_test("back_failsafe_lost", async {
+        let builder = builder()?.members(2);
+        let builder = builder.configure(|s| s.dynamic = json!({"failsafe_mode": true}));
+        let cluster = upgradable(builder, Layout::Plain).await?;
+        let (leader, reserve) = roles(&cluster).await?;
+        interrupt(&cluster, &UPGRADE, "step Unpark", Victim::Command).await?;
+        let alone = |list: &Value| list.as_object().is_some_and(|list| list.len() == 1);
+        cluster.key_until("failsafe", "one member", alone).await?;
+        leader.lose()?;
+        let back = ["upgrade", "--back", "--force", "--without", &leader.name];
+        let briefly = [&back[..], &["--timeout", "12"]].concat();
+        refused(&cluster, &briefly, "--old-primary-is-down").await?;
+        let failover = [
+            "failover",
+            "--force",
+            "--old-primary-is-down",
+            "--candidate",
+            &reserve.name,
+        ];
+        cluster.ctl_ok(&failover).await?;
+        cluster.ctl_ok(&back).await?;
+        reserve.sql_until(VERSION, "15").await?;
+        reserve.sql("CREATE TABLE writable ()").await.map(drop)
+    });
+}
+
 /// Otherwise a restart of its agent would run the abandoned data.
 #[test]
 fn a_member_whose_unparking_was_stored_but_not_carried_out_is_parked_again() {
