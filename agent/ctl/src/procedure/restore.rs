@@ -98,6 +98,17 @@ async fn planned(
     Ok(procedure)
 }
 
+/// Only a primary archives its current segment, so a failover in progress is awaited. At worst, the restore of a
+/// cluster that gets no primary begins `ttl` later.
+async fn archive_latest_wal(run: &Run<'_>) -> CtlResult<()> {
+    let limit = run.cluster.config.timing.ttl();
+    let leader = run.until(&run.procedure.origin, "lead", limit, primary);
+    run.agents
+        .ask(&leader.await?, Step::Archive)
+        .await
+        .map(drop)
+}
+
 async fn forward(run: &mut Run<'_>, args: &Restore) -> CtlResult<()> {
     let origin = run.procedure.origin.clone();
     if args
@@ -112,9 +123,7 @@ async fn forward(run: &mut Run<'_>, args: &Restore) -> CtlResult<()> {
     }
     if run.procedure.stage == Stage::Prepare {
         run.agents.all(Step::Begin, None).await?;
-        if let Some(leader) = primary(&run.cluster)
-            && let Err(err) = run.agents.ask(&leader, Step::Archive).await
-        {
+        if let Err(err) = archive_latest_wal(run).await {
             say!("The archive may lack the latest WAL: {}.", chain(&err));
         }
         say!("Restoring a copy on {origin}.");
