@@ -4,9 +4,10 @@ use super::interruptions::{Victim, go_back, interrupt};
 use super::{VERSION, builder, has_rows, refused, runs_version, writer};
 use anyhow::{Context, Result, ensure};
 use chaos_tests::procedures::{Layout, UPGRADE, upgradable, whole};
-use chaos_tests::steps::BOOTSTRAP_LIMIT;
-use chaos_tests::{Cluster, Member, checker, cluster_test, wait};
+use chaos_tests::{Cluster, Member, checker, cluster_test};
 use serde_json::{Value, json};
+
+const BACK: [&str; 5] = ["upgrade", "--back", "--force", "--timeout", "5"];
 
 /// The leader, and the last of the other members.
 async fn roles(cluster: &Cluster) -> Result<(&Member, &Member)> {
@@ -63,22 +64,21 @@ fn the_old_data_waits_for_an_operator_if_the_last_leader_may_continue_without_et
 #[test]
 fn a_member_whose_unparking_was_stored_but_not_carried_out_is_parked_again() {
     cluster_test("back_unparked", async {
-        let cluster = upgradable(builder()?.members(2), Layout::Plain).await?;
-        let file = roles(&cluster)
-            .await?
-            .1
-            .dir
-            .join("data.garden/procedure.json");
+        let cluster = upgradable(builder()?, Layout::Plain).await?;
+        let (leader, last) = roles(&cluster).await?;
+        let file = last.dir.join("data.garden/procedure.json");
+        let state = || anyhow::Ok(serde_json::from_slice::<Value>(&std::fs::read(&file)?)?);
         interrupt(&cluster, &UPGRADE, "step Unpark", Victim::Command).await?;
-        let mut state: Value = serde_json::from_slice(&std::fs::read(&file)?)?;
-        state["parked"] = false.into();
-        std::fs::write(&file, state.to_string())?;
-        let parked = wait::until("the stored parking", BOOTSTRAP_LIMIT, || async {
-            let text = std::fs::read_to_string(&file).unwrap_or_default();
-            let state: Value = serde_json::from_str(&text).unwrap_or_default();
-            (state["parked"] == true).then_some(()).ok_or(text)
-        });
-        tokio::try_join!(parked, go_back(&cluster, "upgrade")).map(drop)
+        let mut unparked = state()?;
+        unparked["parked"] = false.into();
+        std::fs::write(&file, unparked.to_string())?;
+        // No member can lead with its old data, so `--back` ends before it unparks the last one.
+        for member in cluster.members().iter().filter(|m| m.name != leader.name) {
+            std::fs::remove_dir_all(member.dir.join("data/pg_xact"))?;
+        }
+        refused(&cluster, &BACK, "does not lead").await?;
+        ensure!(state()?["parked"] == true, "{}", state()?);
+        Ok(())
     });
 }
 
@@ -90,8 +90,7 @@ fn the_new_data_is_kept_if_the_only_old_data_does_not_start() {
         cluster.ctl_ok(&UPGRADE).await?;
         let ledger = writer(&cluster).await?.stop().await;
         std::fs::remove_dir_all(reserve.dir.join("data.before/pg_xact"))?;
-        let back = ["upgrade", "--back", "--force", "--timeout", "5"];
-        refused(&cluster, &back, "does not lead").await?;
+        refused(&cluster, &BACK, "does not lead").await?;
         refused(&cluster, &UPGRADE, "is not finished").await?;
 
         reserve.lose()?;
@@ -100,7 +99,7 @@ fn the_new_data_is_kept_if_the_only_old_data_does_not_start() {
         let without = ["--without", &reserve.name];
         refused(
             &cluster,
-            &[&back[..], &without].concat(),
+            &[&BACK[..], &without].concat(),
             "keep the new data",
         )
         .await?;
