@@ -3,7 +3,7 @@
 use super::fixed::with_seeds;
 use sim::clock::SEC;
 use sim::faults::Kind::{self, *};
-use sim::run::presets::USUAL;
+use sim::run::presets::{SHORT_START, USUAL};
 use sim::run::{Outcome, Plan, Shape};
 
 const PLANNED: [Kind; 3] = [Switchover, Restart, Shutdown];
@@ -130,4 +130,13 @@ fn switching_synchronous_mode_off_during_a_checkpoint_blocks_no_commit() {
 fn commits_resume_with_the_end_of_that_checkpoint_if_the_standby_is_lost() {
     let plan = switched_off_in_a_checkpoint(&[(CutPg, 1, 45_000, 70_000)]);
     always(plan, |run| (10 * SEC..30 * SEC).contains(&run.pause));
+}
+
+/// Otherwise its caller would wait for ever, and no later restart would be accepted.
+#[test]
+fn a_restart_request_ends_when_the_start_that_serves_it_times_out() {
+    let faults = [(PgCrash, 1, 0, 1), (Restart, 1, 5, 1)];
+    let mut plan = Plan::written(Shape::of(&SHORT_START, 2, "off"), &faults);
+    plan.conditions.checkpoint = 60 * SEC;
+    always(plan, |run| run.reached("starting"));
 }

@@ -158,9 +158,7 @@ fn back_off_after(cx: &mut Context, end: &JobEnd) {
 
 fn started(cx: &mut Context, finished: &Finished) {
     let primary = matches!(finished.job, Job::StartPrimary { .. });
-    if let JobEnd::Done | JobEnd::Failed(_) = finished.end {
-        requests::answer_start(cx, finished.id, finished.end == JobEnd::Done);
-    }
+    requests::answer_start(cx, finished.id, finished.end == JobEnd::Done);
     match finished.end {
         JobEnd::Done | JobEnd::StillStarting => {
             let before = cx.memory.role;

@@ -72,7 +72,7 @@ pub fn replace(cx: &mut Context, running: &RunningJob) -> bool {
     asked.start != Some(running.id)
 }
 
-/// Responds to a restart request when the start job that served it has ended.
+/// Responds to a restart request when the start job that served it has ended in any way.
 pub fn answer_start(cx: &mut Context, id: JobId, up: bool) {
     let asked = cx
         .memory
