@@ -24,6 +24,6 @@ pub fn notes(cluster: &Cluster) -> impl Iterator<Item = String> {
 /// A sentence if `switchover-site` has not finished in this cluster.
 pub fn unfinished(cluster: &Cluster) -> Option<&'static str> {
     (!cluster.view.config.document()?.get(KEY)?.is_null()).then_some(
-        "`gardenctl switchover-site` has not finished, so the poolers may be paused. If it was interrupted, run it again",
+        "`gardenctl switchover-site` has not finished, so both sites may be read-only, and the poolers paused. If it was interrupted, repeat it with the same options, or add --back",
     )
 }

@@ -66,14 +66,18 @@ pub async fn explain(session: &Session, args: Explain) -> CtlResult<()> {
     if let Some((text, _)) = crate::procedure::unfinished(&cluster) {
         print(&format!("{text}."), 0);
     }
+    if let Some(text) = crate::access::site_notes::unfinished(&cluster) {
+        print(&format!("{text}."), 0);
+    }
     if let Some(why) = problems::commits_blocked(&facts) {
         print(&format!("Writes: {why}."), 0);
     }
     if let Some(way_out) = WayOut::of(&facts) {
-        print(
-            &format!("To restore writes now: {}.", way_out.text(&facts.scope)),
-            0,
-        );
+        let when = match WayOut::promoting(&facts) {
+            Some(name) => format!("{name} is being promoted, so wait. Only if that hangs"),
+            None => String::from("To restore writes now"),
+        };
+        print(&format!("{when}: {}.", way_out.text(&facts.scope)), 0);
     }
     print(&format!("Failover: {}.", verdict::failover_line(&facts)), 0);
     Ok(())

@@ -54,6 +54,8 @@ fn a_switchover_goes_back_only_before_its_commit() {
                 kill_at(swap, &[], "[3/6]").await?;
                 let list = swap.from.cluster.ctl_ok(&["list"]).await?;
                 ensure!(list.contains("has not finished"), "{list}");
+                let why = swap.from.cluster.ctl_ok(&["explain"]).await?;
+                ensure!(why.contains("both sites may be read-only"), "{why}");
                 kill_at(swap, &["--back"], step).await?;
                 ends(swap.run(&["--back"]).await?, true, "the primary")?;
                 is_over(&sites, swap, false).await?;

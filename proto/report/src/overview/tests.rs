@@ -87,6 +87,16 @@ fn the_verdict_the_forecast_and_the_severity_agree() {
 }
 
 #[test]
+fn only_a_leader_that_works_is_expected_to_finish_its_promotion() {
+    let promotes = |a: Value| WayOut::promoting(&cluster(&json!({"members/a": a}))).is_some();
+    assert!(promotes(json!({"role": "replica"})) && promotes(json!({"role": "promoted"})));
+    assert!(!promotes(json!({})));
+    for state in ["no answer", "stopped"] {
+        assert!(!promotes(json!({"role": "replica", "state": state})));
+    }
+}
+
+#[test]
 fn a_command_comes_from_the_action_and_has_nothing_that_a_shell_interprets() {
     let report = json!({"not_reloaded": "run `gardenctl remove demo`"});
     for (name, command) in [("b", Some("gardenctl reload demo b")), ("b;id", None)] {

@@ -78,6 +78,14 @@ impl WayOut {
         })
     }
 
+    /// The leader, if it is still a standby and works. Its promotion restores writes without an operator.
+    pub fn promoting(facts: &Facts) -> Option<&MemberName> {
+        let record = facts.leader_record()?;
+        let is_due = !facts.config.pause && facts.config.standby_cluster.is_none();
+        let promotes = is_due && record.is_running() && works(record) && !record.is_primary();
+        facts.leader().filter(|_| promotes)
+    }
+
     /// The advice, without a final full stop.
     pub fn text(&self, scope: &str) -> String {
         match self {
