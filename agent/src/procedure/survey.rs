@@ -281,6 +281,9 @@ async fn server(
     if archives && config.commands.new_archive.is_none() {
         report.obstacles.push("the names of WAL files begin again after an upgrade: set garden.new_archive to a command that prepares the archive".to_owned());
     }
+    if archives && config.commands.new_archive.is_some() {
+        report.notes.push("garden.new_archive cannot be rehearsed. If its program does not support the new version, the upgrade goes back after the whole pause.".to_owned());
+    }
     let old = state.old.data_dir.to_string_lossy();
     if state.old.data_dir != state.new.data_dir {
         if archives && command.contains("pgbackrest") && !command.contains("PWD") {

@@ -35,6 +35,15 @@ const TARGET_LIMIT: Duration = Duration::from_secs(3);
 
 /// `switchover-site`.
 pub async fn switchover(session: &Session, global: &Global, args: SwitchoverSite) -> CtlResult<()> {
+    if let Err(err) = std::fs::File::open(&args.to) {
+        return says(
+            format!(
+                "the file of --to, {}, cannot be read: {err}",
+                args.to.display()
+            ),
+            "copy the other site's configuration to this machine",
+        );
+    }
     let other = Session::open(&Global {
         config_file: Some(args.to.clone()),
         dcs_url: None,
@@ -71,7 +80,13 @@ pub async fn switchover(session: &Session, global: &Global, args: SwitchoverSite
             say!("Nothing to do: no switchover is unfinished, and this site has the primary.");
             return Ok(());
         }
-        Step::Promote | Step::Route | Step::Follow if args.back => {
+        Step::Follow if args.back => {
+            return says(
+                "the switchover has finished, so it cannot be cancelled",
+                "to swap back, run `gardenctl switchover-site` in the other site",
+            );
+        }
+        Step::Promote | Step::Route if args.back => {
             return says(
                 "the switchover is committed, so it cannot be cancelled",
                 "finish it without --back. Then run `gardenctl switchover-site` in the other site",

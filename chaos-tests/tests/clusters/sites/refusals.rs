@@ -14,6 +14,7 @@ fn each_obstacle_is_named_while_the_primary_keeps_running() {
         let own = swap.primary.config.display().to_string();
         let unused = (sites.bouncer.port + 1).to_string();
         for (options, text) in [
+            (["--to", "missing.yml"], "the file of --to"),
             (["--to", &own], "neither site is a standby cluster"),
             (["--primary-slot-name", "typo"], "no permanent slot typo"),
             (["--port", &unused], "accepts no connection"),
