@@ -35,20 +35,7 @@ const TARGET_LIMIT: Duration = Duration::from_secs(3);
 
 /// `switchover-site`.
 pub async fn switchover(session: &Session, global: &Global, args: SwitchoverSite) -> CtlResult<()> {
-    if let Err(err) = std::fs::File::open(&args.to) {
-        return says(
-            format!(
-                "the file of --to, {}, cannot be read: {err}",
-                args.to.display()
-            ),
-            "copy the other site's configuration to this machine",
-        );
-    }
-    let other = Session::open(&Global {
-        config_file: Some(args.to.clone()),
-        dcs_url: None,
-        insecure: global.insecure,
-    })?;
+    let other = other_session(global, &args)?;
     let group = Group { group: None };
     let source = session
         .cluster_or(args.cluster_name.as_deref(), group)
@@ -112,6 +99,24 @@ pub async fn switchover(session: &Session, global: &Global, args: SwitchoverSite
         );
     }
     run.finish().await
+}
+
+/// The session for the site of `--to`.
+fn other_session(global: &Global, args: &SwitchoverSite) -> CtlResult<Session> {
+    if let Err(err) = std::fs::File::open(&args.to) {
+        return says(
+            format!(
+                "the file of --to, {}, cannot be read: {err}",
+                args.to.display()
+            ),
+            "copy the other site's configuration to this machine",
+        );
+    }
+    Session::open(&Global {
+        config_file: Some(args.to.clone()),
+        dcs_url: None,
+        insecure: global.insecure,
+    })
 }
 
 /// The etcd cluster and the key prefix of a site.
