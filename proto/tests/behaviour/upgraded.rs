@@ -30,6 +30,16 @@ fn an_adopted_upgrade_takes_the_lock_before_postgres_starts() {
     assert_eq!(rule(&upgraded(), 6), "race-claim");
 }
 
+/// A start in recovery would empty the unlogged tables.
+#[test]
+fn its_start_waits_for_the_response_if_the_watch_shows_the_claim_first() {
+    let mut scene = upgraded().key("record", Some(&record("node1", "held")));
+    scene.m.role = Some(PgRole::Primary);
+    assert_eq!(rule(&scene, 4), "start-alone", "the response was lost");
+    scene.o.in_flight.insert(Task::Lock);
+    assert_eq!(rule(&scene, 4), "race-claim");
+}
+
 #[test]
 fn in_any_doubt_an_upgraded_member_starts_in_recovery() {
     assert_eq!(rule(&upgraded(), 4), "start-alone", "an ordinary restart");

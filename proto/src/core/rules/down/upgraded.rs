@@ -8,16 +8,25 @@ use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
 use crate::core::rules::steps::claim;
 use crate::core::rules::steps::claim::{Complete, Excluded};
+use crate::core::seen::Task;
 use crate::dcs::PgRole;
 
 /// Claims the free lock while PostgreSQL is stopped. As always, PostgreSQL starts only after the
 /// guardian process has confirmed the deadline for killing it (guarantee S2).
 pub fn claim_before_start(cx: &mut Context) -> Option<Reason> {
-    let complete = Complete::after_upgrade(cx)?;
-    let admitted = claim::admit(cx, Excluded::lock_is_free(cx)?).ok()?;
-    cx.memory.role = Some(PgRole::Primary);
-    admitted.claim(cx, &complete);
+    if !awaits_response(cx) {
+        let complete = Complete::after_upgrade(cx)?;
+        let admitted = claim::admit(cx, Excluded::lock_is_free(cx)?).ok()?;
+        cx.memory.role = Some(PgRole::Primary);
+        admitted.claim(cx, &complete);
+    }
     Some(Reason::Claim {
         verdict: Verdict::Best,
     })
+}
+
+/// The watch can show our claim before its response arrives, and only that starts the lease. At worst, the start waits
+/// until the transaction times out.
+fn awaits_response(cx: &Context) -> bool {
+    cx.memory.role == Some(PgRole::Primary) && cx.seen.in_flight.contains(&Task::Lock)
 }
