@@ -89,13 +89,12 @@ fn a_new_primary_warns_of_its_missing_standby_after_the_patience() {
     assert_eq!([warns(3), warns(4)], [false, true]);
 }
 
-/// A request that is removed while the leader has the lock counts as refused, and REST would answer 503.
-#[test]
-fn a_killed_leader_removes_the_request_only_together_with_the_lock() {
+/// The leader has killed PostgreSQL for this request, and one of the two voters does not respond.
+fn killed_for(request: &str) -> Fixture {
     let sync = r#"{"leader": "node1", "sync_standby": "node2,node3", "quorum": 1}"#;
     let quorum = json!({"synchronous_mode": "quorum"});
-    let killed = super::requests::asked(r#"{"member": "node2"}"#, quorum).key("sync", Some(sync));
-    let killed = killed.down().with(|scene| {
+    let killed = super::requests::asked(request, quorum).key("sync", Some(sync));
+    killed.down().with(|scene| {
         scene
             .o
             .peers
@@ -118,8 +117,39 @@ fn a_killed_leader_removes_the_request_only_together_with_the_lock() {
             killed: true,
             backlog: None,
         });
+    })
+}
+
+/// Without the second voter no member would win an election, and the cluster would stay without a leader.
+#[test]
+fn a_killed_leader_leaves_an_operators_failover_in_place() {
+    let stays = |killed: Fixture| {
+        let actions = killed.decide().0.actions;
+        let writes = actions.iter().filter_map(|action| match action {
+            Action::Write { txn, .. } => Some(&txn.then),
+            _ => None,
+        });
+        let writes: Vec<&Op> = writes.flatten().collect();
+        assert!(writes.contains(&&Op::Delete(Key::Leader)), "{writes:?}");
+        !writes.contains(&&Op::put(Key::Failover, "{}"))
+    };
+    let killed = killed_for(super::requests::FAILOVER);
+    assert!(stays(killed.clone()));
+    // Two of three voters could elect a leader, but not in pause.
+    let sync = r#"{"leader": "node1", "sync_standby": "node2,node3,node4", "quorum": 1}"#;
+    let electable = killed.key("sync", Some(sync)).with(|scene| {
+        let answer = scene.o.peers[&"node2".into()].clone();
+        scene.o.peers.insert("node4".into(), answer);
+        scene.keys.push(member("node4", "replica"));
     });
-    let actions = killed.decide().0.actions;
+    assert!(!stays(electable.clone()));
+    assert!(stays(electable.with(|scene| scene.s.cluster.pause = true)));
+}
+
+/// A request that is removed while the leader has the lock counts as refused, and REST would answer 503.
+#[test]
+fn a_killed_leader_removes_the_request_only_together_with_the_lock() {
+    let actions = killed_for(super::requests::SWITCHOVER).decide().0.actions;
     let clears = actions.iter().filter_map(|action| match action {
         Action::Write { txn, .. } if txn.then.contains(&Op::put(Key::Failover, "{}")) => Some(txn),
         _ => None,

@@ -158,7 +158,12 @@ fn a_switchover_in_pause_is_refused_without_enough_voters() {
 
 #[test]
 fn the_advice_of_explain_restores_writes() {
-    let cases: [(_, &[_]); 4] = [
+    let cases: [(_, &[_]); 5] = [
+        // The leader must kill PostgreSQL, and cannot learn the position of the lost voter.
+        (
+            "quorum",
+            &[(PowerLoss, 1, 0, 1_000), (PostmasterStopped, 0, 500, 1_000)],
+        ),
         (
             "quorum",
             &[(PowerLoss, 0, 0, 1_000), (PowerLoss, 1, 0, 1_000)],

@@ -82,6 +82,10 @@ pub fn begin(cx: &mut Context) -> Reason {
         !(request.candidate.as_ref())
             .is_some_and(|name| successor::has_everything(cx, name, &round))
     });
+    // Guarantee L15: an operator's failover stands if no standby would win that election. The leader's own requests
+    // have the form of a switchover.
+    let has_winner = best.is_some() && !cx.paused();
+    let election = lacking.is_some_and(|request| has_winner || request.is_switchover());
     if let Some(request) = lacking {
         let best = best.filter(|name| successor::has_everything(cx, name, &round));
         if let Some(best) = best {
@@ -93,6 +97,8 @@ pub fn begin(cx: &mut Context) -> Reason {
         if !round.is_complete() {
             return Reason::HandoverKill;
         }
+    }
+    if election {
         log_instead(cx, "the members hold an election");
     }
     // The stop job may take a long time, so the callback does not wait for its end.
@@ -100,7 +106,7 @@ pub fn begin(cx: &mut Context) -> Reason {
     cx.memory.handover = None;
     // Clear the request only together with the lock. If it disappeared while we still lead, the
     // caller would take it as refused.
-    let down = SteppingDown::at(now).with_election(lacking.is_some());
+    let down = SteppingDown::at(now).with_election(election);
     release::begin_with(cx, down, Reason::HandoverKill)
 }
 
