@@ -233,6 +233,15 @@ fn the_grace_period_of_a_named_candidate_starts_with_the_request() {
     let quick = |seconds| later(seconds).key(&member.0, Some(&member.1));
     assert!(!clears(&quick(4)).0);
     assert!(clears(&quick(6)).0, "one of ours looks at once");
+    // A candidate that has just started waits out the old lease, and node3 could not lead instead.
+    let behind = |seconds| {
+        quick(seconds).with(|scene| {
+            let answer = scene.o.peers.get_mut(&"node2".into()).expect("asked");
+            answer.status.as_mut().expect("a status").position = Lsn(200);
+        })
+    };
+    assert!(!clears(&behind(34)).0);
+    assert!(clears(&behind(36)).0);
 }
 
 #[test]

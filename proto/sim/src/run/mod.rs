@@ -303,9 +303,7 @@ fn settle(world: &mut World, plan: &Plan) {
         if nameless && leader_since.is_none() && took > looks && took < looks + 2 * SEC {
             world.operator_names_the_best();
         }
-        // A candidate that has just started may still wait out the old lease, and the others then drop the request.
-        let asks = took == 2 * SEC || took == nanos(world.config.timing.ttl()) + 10 * SEC;
-        if leader_since.is_none() && asks && no_member_is_eligible(world, plan) {
+        if leader_since.is_none() && took == 2 * SEC && no_member_is_eligible(world, plan) {
             world.operator_names_the_best();
         }
         if leader_since.is_none() && took == 5 * SEC {

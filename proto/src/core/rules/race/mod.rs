@@ -188,7 +188,7 @@ fn contest(cx: &mut Context, sample: &SqlSample, since: MonoTime, admitted: Admi
             Reason::AskPeers
         }
         Ok(elected) => won(cx, since, admitted, &elected),
-        Err(verdict) => lost(cx, since, verdict),
+        Err(verdict) => lost(cx, &race, since, verdict),
     }
 }
 
@@ -293,7 +293,7 @@ fn won(cx: &mut Context, since: MonoTime, admitted: Admitted, elected: &Elected)
     }
 }
 
-fn lost(cx: &mut Context, since: MonoTime, verdict: Verdict) -> Reason {
+fn lost(cx: &mut Context, race: &Race<'_>, since: MonoTime, verdict: Verdict) -> Reason {
     let waited = cx.seen.now.since(requested_at(cx).max(since));
     match verdict {
         Verdict::SteppingDown { .. } if waited >= CANDIDATE_GRACE => {
@@ -303,24 +303,7 @@ fn lost(cx: &mut Context, since: MonoTime, verdict: Verdict) -> Reason {
             );
         }
         Verdict::LeaveTo { candidate } => {
-            let ours = cx
-                .member(&candidate)
-                .is_some_and(|m| m.capabilities.is_some());
-            let cycle = cx.settings.cluster.timing.loop_wait();
-            // A voter that still replays keeps the candidate of a failover waiting.
-            let round = peers::received(cx, since);
-            let replays = cx.sample().is_some_and(|sample| sample.lower_bound)
-                || round
-                    .answers()
-                    .keys()
-                    .any(|name| round.status(name).is_some_and(|status| status.lower_bound));
-            let grace = CANDIDATE_GRACE
-                + match (ours, replays) {
-                    (false, _) => cycle,
-                    (true, true) => election::REPLAY_GRACE,
-                    (true, false) => Duration::ZERO,
-                };
-            if waited >= grace {
+            if waited >= candidate_grace(cx, race, since, &candidate) {
                 let why =
                     format!("{candidate} has not taken the leader lock that was released for it");
                 drop_request(cx, &why);
@@ -333,6 +316,54 @@ fn lost(cx: &mut Context, since: MonoTime, verdict: Verdict) -> Reason {
         _ => {}
     }
     Reason::NotBest { verdict }
+}
+
+/// How long the free lock is left to the candidate of a request.
+fn candidate_grace(
+    cx: &Context,
+    race: &Race<'_>,
+    since: MonoTime,
+    candidate: &MemberName,
+) -> Duration {
+    let timing = &cx.settings.cluster.timing;
+    let ours = cx
+        .member(candidate)
+        .is_some_and(|m| m.capabilities.is_some());
+    // A voter that still replays keeps the candidate of a failover waiting.
+    let round = peers::received(cx, since);
+    let replays = cx.sample().is_some_and(|sample| sample.lower_bound)
+        || round
+            .answers()
+            .keys()
+            .any(|name| round.status(name).is_some_and(|status| status.lower_bound));
+    let grace = CANDIDATE_GRACE
+        + match (ours, replays) {
+            (false, _) => timing.loop_wait(),
+            (true, true) => election::REPLAY_GRACE,
+            (true, false) => Duration::ZERO,
+        };
+    // Guarantee L15: a candidate that has just started may wait out the old lease for up to `ttl`. Dropping an
+    // operator's failover earlier helps only if we can lead instead. The worst case: an election that needs the vote of
+    // a member without a key begins `ttl` later.
+    let is_failover = cx.request().is_some_and(|request| !request.is_switchover());
+    match is_failover && !wins_without_request(race) {
+        true => grace + timing.ttl(),
+        false => grace,
+    }
+}
+
+/// Whether we would take the lock within `ttl` in an ordinary election.
+fn wins_without_request(race: &Race<'_>) -> bool {
+    let view = ClusterView {
+        failover: None,
+        ..race.view.clone()
+    };
+    let ordinary = Race {
+        view: &view,
+        ..*race
+    };
+    election::elect(&ordinary)
+        .is_ok_and(|elected| elected.delay(race.config) < race.config.timing.ttl())
 }
 
 /// Guarantee S3: passes a manual failover that names us on to a voter with more WAL.
