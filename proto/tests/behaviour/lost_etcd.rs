@@ -310,6 +310,31 @@ fn the_last_leader_leads_again_after_its_record_was_deleted() {
     assert!(!deleted("", false, 1), "a Patroni may have been promoted");
 }
 
+/// node2 did not reach etcd while `/record` existed. The isolated primary keeps running until its lease expires.
+#[test]
+fn a_member_that_never_saw_the_deleted_record_waits_while_the_primary_has_a_key() {
+    let waits = |first: &str, watched_s: u64| {
+        let scene = scene("node2", json!({}), json!({})).key("leader", None);
+        let scene = scene.with(|scene| {
+            for (name, role) in [("node1", first), ("node2", "replica"), ("node3", "replica")] {
+                let (key, value) = member(name, role);
+                let mut value = object(serde_json::from_str(&value).expect("a member"));
+                let ours =
+                    json!({"protocol": proto::core::PROTOCOL, "record": true, "fence": true});
+                value.insert("garden".into(), ours);
+                scene.keys.push((key, Value::Object(value).to_string()));
+            }
+            scene.m.etcd.missing_since = Some(NOW - Duration::from_secs(600));
+            scene.o.dcs.watching_since = Some(NOW - Duration::from_secs(watched_s));
+        });
+        let reason = scene.decide().0.reason.to_string();
+        reason.contains("/record was deleted")
+    };
+    assert!(waits("primary", 29));
+    assert!(!waits("primary", 30));
+    assert!(!waits("replica", 0), "as after a stop of the whole cluster");
+}
+
 /// The lock may look expired while the real primary continues under a failsafe grant.
 #[test]
 fn a_standby_that_was_promoted_by_hand_takes_no_free_lock() {

@@ -404,6 +404,20 @@ fn the_announcement_bars_an_unlisted_member_whatever_the_setting_is_now() {
     }
 }
 
+/// The leader may be continuing on the grants of node3, which cannot reach etcd either.
+#[test]
+fn deleting_the_record_does_not_free_an_unlisted_member() {
+    let is_barred = |dynamic: Value, listed: &[&str]| {
+        let scene = abandoned(dynamic, listed).key("record", None);
+        failsafe::bars(&view(&scene), &scene.s.cluster, &scene.s.me)
+    };
+    assert!(is_barred(json!({}), &["node1", "node3"]));
+    assert!(!is_barred(json!({}), &["node1", "node2"]));
+    assert!(!is_barred(json!({}), &["node1"]), "it stops without etcd");
+    let off = json!({"failsafe_mode": false});
+    assert!(!is_barred(off, &["node1", "node3"]));
+}
+
 #[test]
 fn a_renamed_leader_is_recognized_by_its_address_and_its_wal() {
     for (state, address, timeline, position, barred) in [

@@ -151,8 +151,8 @@ impl World {
         }
     }
 
-    /// Called when an operator has deleted a key. The members wait out a deleted `/record`, if they have seen one. A
-    /// `/leader` that has taken its place has only Patroni's guarantees.
+    /// Called when an operator has deleted a key. The members wait out a deleted `/record`. A `/leader` that has taken
+    /// its place has only Patroni's guarantees.
     pub fn key_taken(&mut self) {
         let has = |key| self.store.get(key).is_some();
         let remembers = |node: &crate::world::Node| {
@@ -161,7 +161,8 @@ impl World {
                 .as_ref()
                 .is_some_and(|known| known.record.is_some())
         };
-        let waits = self.nodes.iter().all(remembers);
+        let mut primaries = self.nodes.iter().filter(|node| node.pg.writable());
+        let waits = primaries.all(remembers);
         // After a restore `/leader` may name another member than the primary.
         let lock = has("record") || (!self.checks.restored && (waits || has("leader")));
         self.checks.lease_broken |= !lock && self.nodes.iter().any(|node| node.pg.writable());

@@ -234,7 +234,14 @@ pub fn may_continue_without(view: &ClusterView, config: &ClusterConfig, name: &M
     // Patroni and older versions continue without an announcement.
     let configured = is_on(config, Some(view)) && listed(view).any(|(listed, _)| counts(listed));
     let announced = held(view).is_some_and(|r| r.vouch_ms.is_some() && is_listed(view, &r.owner));
-    (configured || announced) && !is_listed(view, name) && !all_renamed(view)
+    // The announcement may have been deleted with `/record`. The worst case: Patroni has left an outdated list behind,
+    // and the first election after its last member needs an operator.
+    let deleted = record.is_none()
+        && config.failsafe_mode.is_none()
+        && config.native.record_lease
+        && listed(view).nth(1).is_some()
+        && super::election::all_ours(view);
+    (configured || announced || deleted) && !is_listed(view, name) && !all_renamed(view)
 }
 
 /// Whether each listed address belongs to a member with a new name, so that none is left to lead or to give a grant.

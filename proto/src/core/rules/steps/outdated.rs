@@ -2,7 +2,7 @@
 //! stale, and a member that they name may lack commits acknowledged since.
 
 use super::{epochs, peers};
-use crate::core::judge::tenure;
+use crate::core::judge::{election, tenure};
 use crate::core::rules::context::Context;
 use crate::core::seen::{EtcdProgress, HeartbeatSeen, Remembered};
 use crate::dcs::{ClusterView, FailoverRecord, Initialize};
@@ -82,12 +82,33 @@ fn remembers_later(known: &Remembered, view: &ClusterView, epoch: Epoch) -> bool
 /// one than the disk remembers.
 pub fn lost_lease_ends(cx: &Context) -> Option<MonoTime> {
     let since = cx.memory.etcd.missing_since?;
-    let record = cx.remembered()?.record.as_ref()?;
-    let wait = Duration::from_millis(record.wait_ms()).max(cx.settings.cluster.timing.ttl());
+    let ttl = cx.settings.cluster.timing.ttl();
+    let Some(record) = cx.remembered().and_then(|known| known.record.as_ref()) else {
+        // The key may have come and gone while we did not watch. A lease that is longer than `ttl` outlasts all traces.
+        let wait = Duration::from_millis(cx.settings.cluster.native.wait_ms);
+        let end = since.max(cx.seen.dcs.watching_since?) + wait.max(ttl);
+        let may_be_held = wait > ttl || has_traces_of_a_leader(cx);
+        return (may_be_held && cx.settings.cluster.native.record_lease).then_some(end);
+    };
+    let wait = Duration::from_millis(record.wait_ms()).max(ttl);
     let vouched = record
         .vouch_ms
         .filter(|_| !record.members.contains(&cx.settings.me));
     Some(since + wait + Duration::from_millis(vouched.unwrap_or(0)))
+}
+
+/// Whether another member that would use `/record` is the primary by its key, or has reserved the last timeline. That
+/// key outlasts a lease that is no longer renewed.
+fn has_traces_of_a_leader(cx: &Context) -> bool {
+    let Some(view) = cx.view().filter(|view| election::all_ours(view)) else {
+        return false;
+    };
+    let promoted = view.claimed_timeline().map(|claim| &claim.member);
+    let mut others = view
+        .members
+        .iter()
+        .filter(|(name, _)| **name != cx.settings.me);
+    others.any(|(name, entry)| entry.record.is_primary() || promoted == Some(name))
 }
 
 /// After a restore of etcd, remembers the later epoch that a peer has reported, because the peer may not respond again.
