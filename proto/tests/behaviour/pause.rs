@@ -1,6 +1,7 @@
 //! Pause, and servers that are down.
 
 use crate::fixture::*;
+use proto::core::decision::LeaseGoal;
 
 #[test]
 fn a_standby_that_is_down_in_pause_is_started_only_when_asked() {
@@ -331,23 +332,41 @@ fn stranger(dynamic: Value) -> Fixture {
         })
 }
 
+/// A Patroni member takes a free `/leader`, and would be a second primary.
+#[test]
+fn a_system_id_mismatch_in_pause_keeps_the_leader_key() {
+    let leader = stranger(paused()).key("record", None);
+    let (decision, _) = leader.decide();
+    assert_eq!(lock_writes(&decision), [] as [&Op; 0]);
+    assert!(matches!(decision.standing.goal, LeaseGoal::Leader { .. }));
+    assert_eq!(decision.standing.leader_until, None, "nobody is sent here");
+    let mut tasks = decision.actions.iter().filter_map(Action::task);
+    assert!(!tasks.any(|task| task == Task::Status), "{decision:?}");
+    let restarted = leader.with(|scene| {
+        scene.o.dcs.session.as_mut().expect("a session").id = LeaseId(9);
+    });
+    let reattach = Op::put_leased(proto::dcs::Key::Leader, "node1");
+    assert_eq!(lock_writes(&restarted.decide().0), [&reattach]);
+}
+
+fn lock_writes(decision: &Decision) -> Vec<&Op> {
+    let writes = decision.actions.iter().filter_map(|action| match action {
+        Action::Write { task, txn } if *task == Task::Lock => Some(&txn.then),
+        _ => None,
+    });
+    writes.flatten().collect()
+}
+
 /// If the lock in `/record` were released while the server can write, there would be two primaries after the pause.
 #[test]
 fn a_system_id_mismatch_in_pause_leaves_the_record_held() {
     let (decision, memory) = stranger(paused()).decide();
     assert_eq!(decision.reason.rule(), "foreign-system");
-    let writes: Vec<&Vec<Op>> = decision
-        .actions
-        .iter()
-        .filter_map(|action| match action {
-            Action::Write { task, txn } if *task == Task::Lock => Some(&txn.then),
-            _ => None,
-        })
-        .collect();
-    assert!(
-        matches!(writes[..], [ops] if matches!(ops[..], [Op::Delete(proto::dcs::Key::Leader)])),
-        "{decision:?}"
-    );
+    let frees = |op: &&Op| match op {
+        Op::Put { value, .. } => value.contains("released"),
+        _ => true,
+    };
+    assert!(!lock_writes(&decision).iter().any(frees), "{decision:?}");
     assert_eq!(decision.standing.leader_until, None, "nobody is sent here");
     assert!(memory.stepping_down.is_none());
     // The primary takes the lock again when the identifier is right, and not before.
@@ -356,18 +375,9 @@ fn a_system_id_mismatch_in_pause_leaves_the_record_held() {
         .with(|scene| scene.o.dcs.held = None);
     let (decision, _) = gone.decide();
     assert_eq!(decision.reason.rule(), "foreign-system");
-    let writes = |action: &Action| {
-        matches!(
-            action,
-            Action::Write {
-                task: Task::Lock,
-                ..
-            }
-        )
-    };
-    assert!(!decision.actions.iter().any(writes));
+    assert!(lock_writes(&decision).is_empty());
     let right = gone.key("initialize", Some(&SYSTEM.to_string()));
-    assert!(right.decide().0.actions.iter().any(writes));
+    assert!(!lock_writes(&right.decide().0).is_empty());
 }
 
 #[test]

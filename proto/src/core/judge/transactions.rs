@@ -232,15 +232,6 @@ pub fn release(view: &ClusterView, s: &Settings, shutdown: Option<(Timeline, Lsn
     Txn::when(when, then)
 }
 
-/// Deletes `/leader` without releasing `/record`. `None` if `/leader` does not name us.
-pub fn leave_leader_key(view: &ClusterView, s: &Settings) -> Option<Txn> {
-    view.leader_name().filter(|name| **name == s.me)?;
-    Some(Txn::when(
-        vec![leader_as_seen(view)],
-        vec![Op::Delete(Key::Leader)],
-    ))
-}
-
 /// The condition that `/sync` is unchanged, or still absent.
 pub fn sync_as_read(read: &SyncRecord) -> Compare {
     match read.modified {

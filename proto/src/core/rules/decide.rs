@@ -293,8 +293,13 @@ fn foreign_system(cx: &mut Context) -> Option<Reason> {
     let reason = cx.foreign_system()?;
     if cx.paused() {
         return match cx.lock {
+            // Guarantees S10, S13: a server that may write keeps the lock, and only stops attracting clients. Other
+            // members respect a `/record` that is not renewed, but `/leader` would expire with our old etcd lease.
             Lock::Mine(_) | Lock::Inherited if cx.may_write() => {
-                Some(release::stand_back(cx, reason))
+                if cx.lock == Lock::Inherited && !cx.is_native() {
+                    inherit::inherit(cx);
+                }
+                Some(reason)
             }
             Lock::Mine(_) => Some(release::begin(cx, None, reason)),
             _ => None,

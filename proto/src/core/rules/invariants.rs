@@ -144,8 +144,6 @@ impl Checked<'_> {
 
     fn releases(&self) -> bool {
         let by_record = self.o.dcs.view.as_ref().is_some_and(tenure::is_native);
-        // In pause, a primary of another cluster only stops attracting clients.
-        let stands_back = matches!(self.d.reason, Reason::ForeignSystem { .. });
         let frees = |op: &Op| match op {
             Op::Put {
                 key: Key::Record,
@@ -153,7 +151,7 @@ impl Checked<'_> {
                 ..
             } => serde_json::from_str::<LeaseRecord>(value)
                 .is_ok_and(|r| r.state == RecordState::Released),
-            Op::Delete(Key::Leader) => !by_record && !stands_back,
+            Op::Delete(Key::Leader) => !by_record,
             _ => false,
         };
         self.orders(

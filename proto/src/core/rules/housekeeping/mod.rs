@@ -36,7 +36,9 @@ pub fn housekeeping(cx: &mut Context) {
         cx.memory.housekeeping.failsafe_members = Arc::new(failsafe.members.clone());
     }
     let leaves = cx.seen.requests.shutdown && cx.memory.preparation.is_none();
-    if matches!(cx.lock, Lock::Mine(_)) && cx.keep_leading && !leaves {
+    // Guarantee S8: a server of another system may hold the lock in pause, but does not speak for the cluster.
+    let speaks = cx.keep_leading && cx.foreign_system().is_none();
+    if matches!(cx.lock, Lock::Mine(_)) && speaks && !leaves {
         leader_keys(cx);
     }
     remove_abandoned_leader_key(cx);

@@ -77,20 +77,6 @@ pub fn step_down(cx: &mut Context) -> Reason {
     Reason::Releasing
 }
 
-/// Handles a system ID mismatch on the primary during a pause. The server keeps running, but
-/// `/leader` is deleted, so that no clients are routed here. The lease record stays held because
-/// the server may write (guarantee S10); other members must wait out the lease after the pause
-/// (guarantees S3, S13).
-pub fn stand_back(cx: &mut Context, reason: Reason) -> Reason {
-    cx.keep_leading = false;
-    let view = cx.view().filter(|_| cx.seen.dcs.confirmed);
-    if let Some(txn) = view.and_then(|view| transactions::leave_leader_key(view, cx.settings)) {
-        cx.write(Task::Lock, txn);
-    }
-    cx.lock = Lock::Inherited;
-    reason
-}
-
 /// The members with all our WAL, which `/sync` must list after an abandoned promotion so that one
 /// of them can lead (guarantee S3). Applies only if PostgreSQL never left recovery, and so wrote
 /// nothing.

@@ -102,6 +102,7 @@ pub fn writable(cx: &Context) -> bool {
 pub fn leader_until(cx: &Context) -> Option<MonoTime> {
     if cx.seen.job.as_ref().is_some_and(RunningJob::goes_down)
         || cx.seen.guardian.killing_since.is_some()
+        || cx.foreign_system().is_some()
     {
         return None;
     }
