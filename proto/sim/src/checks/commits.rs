@@ -123,7 +123,7 @@ impl World {
         // Processes that remain after the shutdown checkpoint only archive or send WAL.
         let ended = node.disk.state == ControlState::ShutDown;
         let may_write = (node.pg.writable() || ends) && !ended;
-        if may_write && !self.paused() && !self.excused(n) {
+        if may_write && !self.excused(n) {
             self.fail(format!("S10: {} {what} while it can write", self.names[n]));
         }
     }

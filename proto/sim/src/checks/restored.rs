@@ -8,22 +8,15 @@ use proto::dcs::RecordState;
 
 impl World {
     /// etcd is about to be restored. Members notice that by comparing it with the state that they last saw, so the
-    /// guarantees hold if the cluster uses the lease record both in the snapshot and now, and every agent has seen the
-    /// last state (`docs/explanation/guarantees.md`).
+    /// guarantees hold if the cluster uses the lease record both in the snapshot and now, and a member that
+    /// remembers the last state responds (`docs/explanation/guarantees.md`).
     pub fn etcd_goes_back(&mut self, snapshot: &Store) {
         let native = |store: &Store| {
             let record = store.get("record").and_then(|e| self.reader.record(e));
             record.is_some_and(|record| record.state != RecordState::Compatible)
         };
         let last = (self.record().map(|r| r.epoch), self.sync_key().modified);
-        let informed = self.nodes.iter().all(|node| {
-            let view = node.agent.as_ref().and_then(|a| a.o.dcs.view.as_ref());
-            let epoch = view.and_then(|view| Some(view.record.as_ref()?.record.epoch));
-            let seen = (epoch, view.and_then(|view| view.sync.modified));
-            // An agent that starts later is checked when it takes the lock.
-            node.agent.is_none() || (node.stalled == 0 && seen == last)
-        });
-        if !informed || !native(snapshot) || !native(&self.store) {
+        if !native(snapshot) || !native(&self.store) {
             self.past_is_forgotten();
         } else {
             self.trace.reach("restore-noticed");

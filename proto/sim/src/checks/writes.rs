@@ -70,11 +70,10 @@ impl World {
     }
 
     fn faults_are_clear_cut(&self) -> bool {
-        !self.config.pause
-            && self
-                .hits
-                .keys()
-                .all(|index| is_clear_cut(self.faults[*index].kind))
+        // A member whose watchdog has failed is no candidate, but it votes.
+        let counts = |kind| is_clear_cut(kind) || kind == Kind::WatchdogFails;
+        let mut lasting = self.hits.keys().map(|index| self.faults[*index].kind);
+        !self.config.pause && lasting.all(counts)
     }
 
     /// Whether the end of a fault is postponed, because commits are overdue.
@@ -167,12 +166,13 @@ impl World {
             answers && more && self.nodes[m].pg.in_recovery
         };
         let sync = self.sync_key();
-        let votes = |m: &&usize| sync.lists(&self.names[**m]) && !self.nodes[**m].tags.nofailover();
+        let votes = |m: &&usize| sync.lists(&self.names[**m]);
         let has_everything = match self.config.is_synchronous() && sync.is_active() {
             true => votes(&&n) && fit.iter().filter(votes).count() > self.votes_needed(),
             false => !self.exceeds_the_maximum_lag(n) && !self.has_diverged(n),
         };
         !self.nodes[n].tags.nofailover()
+            && self.nodes[n].watchdog_failed == 0
             && !self.is_unknown_to_the_leader(n)
             && !(0..self.nodes.len()).any(ahead)
             && has_everything
@@ -221,8 +221,9 @@ impl World {
         let was_chosen = self.first_doc.get("failsafe_mode") == Some(&true.into())
             || self.faults.iter().any(|f| f.kind == Kind::FailsafeMode);
         let renamed = |name: &proto::ids::MemberName| {
-            crate::shell::index_of(name)
-                .is_some_and(|m| self.names[m] != *name && self.answers_rest(m))
+            // The others learn the new name from its member key.
+            let has_key = |m| self.answers_rest(m) && self.net.both(Plane::Etcd, m, ETCD);
+            crate::shell::index_of(name).is_some_and(|m| self.names[m] != *name && has_key(m))
         };
         let all_renamed = list.len() > 1 && list.keys().all(renamed);
         // The leader has missed a `forget`, and may still get grants from the forgotten member.
