@@ -234,14 +234,25 @@ pub fn may_continue_without(view: &ClusterView, config: &ClusterConfig, name: &M
     // Patroni and older versions continue without an announcement.
     let configured = is_on(config, Some(view)) && listed(view).any(|(listed, _)| counts(listed));
     let announced = held(view).is_some_and(|r| r.vouch_ms.is_some() && is_listed(view, &r.owner));
-    // The announcement may have been deleted with `/record`. The worst case: Patroni has left an outdated list behind,
-    // and the first election after its last member needs an operator.
-    let deleted = record.is_none()
-        && config.failsafe_mode.is_none()
-        && config.native.record_lease
+    (configured || announced) && !is_listed(view, name) && !all_renamed(view)
+}
+
+/// Like [`may_continue_without`], if the announcement may have been deleted with `/record`. The list may also come from
+/// a backup of etcd, so this member still counts in the elections of others.
+///
+/// The worst case: Patroni has left an outdated list, and the first election without it needs an operator.
+pub fn may_continue_unannounced(
+    view: &ClusterView,
+    config: &ClusterConfig,
+    name: &MemberName,
+) -> bool {
+    let by_default = config.failsafe_mode.is_none() && config.native.record_lease;
+    view.record.is_none()
+        && by_default
         && listed(view).nth(1).is_some()
-        && super::election::all_ours(view);
-    (configured || announced || deleted) && !is_listed(view, name) && !all_renamed(view)
+        && super::election::all_ours(view)
+        && !is_listed(view, name)
+        && !all_renamed(view)
 }
 
 /// Whether each listed address belongs to a member with a new name, so that none is left to lead or to give a grant.
@@ -291,6 +302,8 @@ pub fn second_primary(
         format!(
             "it continues without etcd by the consent of other members, and does not know {candidate}"
         )
+    } else if may_continue_unannounced(view, config, candidate) {
+        format!("/record is missing, and /failsafe does not list {candidate}")
     } else if config.pause && held.is_some_and(|record| record.owner != *candidate) {
         String::from("it has not released the leader lock, and in pause nothing stops it")
     } else {

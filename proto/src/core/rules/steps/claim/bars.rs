@@ -19,8 +19,10 @@ pub fn tagged(cx: &mut Context) -> Option<Reason> {
 
 /// Guarantee S20: the last leader may be continuing without etcd, and without a grant from this member.
 pub fn not_in_failsafe(cx: &mut Context) -> Option<Reason> {
-    let unlisted =
-        failsafe::may_continue_without(cx.view()?, &cx.settings.cluster, &cx.settings.me);
+    let (view, config, me) = (cx.view()?, &cx.settings.cluster, &cx.settings.me);
+    let was_leader = cx.seen.postgres.led.is_some() && epochs::led_last(cx);
+    let unlisted = failsafe::may_continue_without(view, config, me)
+        || (!was_leader && failsafe::may_continue_unannounced(view, config, me));
     unlisted.then_some(Reason::NotBest {
         verdict: Verdict::NotInFailsafe,
     })
