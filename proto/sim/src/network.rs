@@ -32,6 +32,8 @@ pub struct Net {
     cut: [[[u8; MAX]; MAX]; 4],
     /// Longest extra delay per plane.
     pub slow: [T; 4],
+    /// What is added to `LATE`.
+    pub later: T,
     /// Faults that delay every message to and from etcd by `LATE`.
     pub late: u32,
     /// Chance in percent that a response of etcd is lost.
@@ -58,7 +60,7 @@ impl Net {
 
     pub fn latency(&self, plane: Plane, rng: &mut fastrand::Rng) -> T {
         let late = plane == Plane::Etcd && self.late > 0;
-        let base = rng.u64(MS / 5..2 * MS) + if late { LATE } else { 0 };
+        let base = rng.u64(MS / 5..2 * MS) + if late { LATE + self.later } else { 0 };
         match self.slow[plane as usize] {
             0 => base,
             extra => base + rng.u64(0..extra),

@@ -37,6 +37,16 @@ fn a_full_etcd_and_a_standby_that_stops_leave_the_primary_running() {
 
 #[test]
 fn a_lost_leader_is_replaced_while_etcd_responds_slowly() {
+    one_failover_with_a_delay_of(1200);
+}
+
+/// The claim and the first renewal together take longer than the usual lease.
+#[test]
+fn a_lost_leader_is_replaced_while_etcd_needs_half_of_the_lease() {
+    one_failover_with_a_delay_of(3200);
+}
+
+fn one_failover_with_a_delay_of(milliseconds: u64) {
     cluster_test("slow_etcd", async {
         let (ports, delay_ms) = (Ports::free_block()?, Arc::new(AtomicU64::new(0)));
         let relay = crate::relay::start(ports.etcd, delay_ms.clone()).await?;
@@ -52,10 +62,15 @@ fn a_lost_leader_is_replaced_while_etcd_responds_slowly() {
         });
         let cluster = builder.start().await?;
         let before = cluster.steady(REST, BOOTSTRAP_LIMIT).await?;
-        delay_ms.store(1200, Ordering::Relaxed);
+        delay_ms.store(milliseconds, Ordering::Relaxed);
         sleep(BEYOND_TTL).await;
         Fault::LoseNode(before.leader).inject(&cluster)?;
-        cluster.settle(SETTLE_LIMIT).await.map(drop)
+        cluster.settle(SETTLE_LIMIT).await?;
+        sleep(BEYOND_TTL).await;
+        let after = cluster.settle(SETTLE_LIMIT).await?;
+        let failovers = after.timeline - before.timeline;
+        ensure!(failovers == 1, "{failovers} failovers");
+        Ok(())
     });
 }
 

@@ -17,6 +17,8 @@ pub struct Conditions {
     pub fencing: T,
     /// Clients dirty buffers as fast as a checkpoint writes them.
     pub saturated: bool,
+    /// How much longer than usual each message to or from etcd takes during the fault `EtcdLate`.
+    pub etcd_later: T,
 }
 
 impl Conditions {
@@ -32,6 +34,7 @@ impl Conditions {
             distant: (nodes > 1 && rng.u32(0..12) == 0).then_some(distant),
             unattended: true,
             saturated: seconds % 5 == 1,
+            etcd_later: 0,
             stranded: rng.clone().u32(0..8) == 0,
             fencing: match rng.clone().fork().u64(0..60) {
                 seconds @ 1..=5 => seconds * SEC,

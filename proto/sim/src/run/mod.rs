@@ -164,6 +164,7 @@ fn run_plan(plan: &Plan, nursery: &mut Nursery, told: bool) -> Outcome {
     let (more, unaided) = (more_patience(&world, plan), !needs_an_operator(plan));
     world.checks.writes_due_from = began;
     world.conditions = plan.conditions;
+    world.net.later = plan.conditions.etcd_later;
     world.conditions.unattended &= unaided;
     if plan.strands() {
         stranded::run(&mut world, plan);
@@ -245,7 +246,7 @@ fn more_patience(world: &World, plan: &Plan) -> T {
     // A lease or a failsafe grant from the previous settings may still be valid.
     let longer = [Kind::Profile, Kind::FailsafeMode, Kind::Patroni, Kind::Ttl];
     // A failover takes a dozen requests, one after the other.
-    let late = u64::from(plan.has(Kind::EtcdLate)) * 20 * SEC;
+    let late = u64::from(plan.has(Kind::EtcdLate)) * (20 * SEC + 24 * plan.conditions.etcd_later);
     let longer = longer.into_iter().filter(|kind| plan.has(*kind)).count() as u64;
     let changed = (longer + u64::from(plan.has(Kind::Ttl))) * 2 * ttl;
     // Guarantee S2x: members wait for `ttl` after `/record` was deleted.

@@ -25,14 +25,15 @@ pub struct Claimant<'a> {
     pub highest: Epoch,
     /// The fencing time of this host.
     pub fencing: std::time::Duration,
+    /// The length of the first lease, in milliseconds.
+    pub lease_ms: u64,
 }
 
 impl Claimant<'_> {
     /// The value of `/record` that makes us the leader, in an epoch after `last`.
     fn held(&self, last: Epoch) -> LeaseRecord {
         let config = &self.s.cluster;
-        let (l_ms, w_ms) =
-            super::fencing::record_times(config, config.native.lease_ms, self.fencing);
+        let (l_ms, w_ms) = super::fencing::record_times(config, self.lease_ms, self.fencing);
         LeaseRecord {
             v: RECORD_VERSION,
             epoch: Epoch(last.max(self.highest).0.saturating_add(1)),

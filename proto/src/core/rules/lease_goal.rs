@@ -3,8 +3,9 @@
 use super::context::Context;
 use super::steps::epochs;
 use super::steps::peers;
+use super::steps::stalls::{is_recent, long_lease_ms, may_be_quiet};
 use crate::core::decision::LeaseGoal;
-use crate::core::judge::{failsafe, fencing, protocol, vouching};
+use crate::core::judge::{failsafe, fencing, vouching};
 use crate::core::seen::Armed;
 use crate::core::seen::PeerAnswer;
 use crate::dcs::PlannedChange;
@@ -34,7 +35,7 @@ pub fn lease_goal(cx: &mut Context) -> LeaseGoal {
     // takeover.
     let was_quiet = record.is_some_and(|record| record.challenge_ms.is_some());
     let all_known = was_quiet || failsafe::absent(view).next().is_none();
-    let may_be_quiet = native.quiet_lease && protocol::all_challenge(view);
+    let may_be_quiet = may_be_quiet(&cx.settings.cluster, view);
     let quiet = may_be_quiet && all_known;
     let (length, wait) = lengths(cx, view, may_be_quiet);
     let (every, heartbeat, vouched) = if quiet {
@@ -95,12 +96,12 @@ fn lengths(cx: &mut Context, view: &ClusterView, may_be_quiet: bool) -> (Duratio
         .is_some_and(|at| now.since(at) >= ttl / 6);
     let no_consent =
         config.failsafe_mode.is_none() && (stays_alone || failsafe::absent(view).next().is_some());
-    let lately = |at: Option<_>| at.is_some_and(|at| now.since(at) < 2 * ttl);
+    let stalls = cx.memory.stalls;
+    let lately = |at| is_recent(cx, at);
     let lease_ms = if !native.adaptive || !may_be_quiet {
         native.lease_ms
     } else if lately(stalls.last_at) || no_consent || member_lost {
-        // About as long as a Patroni leader survives without etcd.
-        native.lease_ms.max(ttl.as_secs().min(900) * 2_000 / 3)
+        long_lease_ms(config)
     } else if lately(stalls.took_over_at) {
         // Use a longer lease after a takeover: the load that stalled the previous leader may move
         // to this member.

@@ -132,9 +132,11 @@ pub fn claim(model: &Lease, state: &State, n: u8) -> (u8, Sent) {
     let highest = node.guard.armed.map_or(0, |(epoch, _)| epoch);
     let question = (n, state.store, node.guard.life, highest, node.changed);
     let sent = memo(&CLAIMS, question, || {
+        let s = member(model, n, node.changed);
         let by = Claimant {
             fencing: Default::default(),
-            s: &member(model, n, node.changed),
+            lease_ms: s.cluster.native.lease_ms,
+            s: &s,
             session: &node.guard.life.to_string(),
             members: names_of(7),
             highest: Epoch(highest.into()),

@@ -145,6 +145,7 @@ fn build(model: &Switch, n: u8, ask: Ask, node: &Node, highest: u8) -> Option<Tx
     let s = member(model, n);
     let by = Claimant {
         fencing: Default::default(),
+        lease_ms: s.cluster.native.lease_ms,
         s: &s,
         session: "1",
         members: names_of(3),

@@ -143,6 +143,7 @@ pub fn claim(model: &Votes, state: &State, n: u8, counted: &[u8]) -> Option<Sent
         let view = view(&state.store);
         let by = Claimant {
             fencing: Default::default(),
+            lease_ms: s.cluster.native.lease_ms,
             s: &s,
             session: "1",
             members: names_of(7),

@@ -81,6 +81,7 @@ pub fn claimant<'a>(cx: &Context<'a>) -> transactions::Claimant<'a> {
         session: &cx.seen.guardian.session,
         members: record_members(cx),
         fencing: cx.fencing_time(),
+        lease_ms: super::stalls::first_lease_ms(cx),
         // Use the epochs from peers' responses however old they are: epochs only grow, and a
         // response may be the only trace of a deleted `/record`.
         highest: highest_epoch(cx)

@@ -1,9 +1,12 @@
 //! Detects stalls of this agent, and late extensions of its lease.
 
+use crate::config::ClusterConfig;
 use crate::core::decision::LogLevel;
+use crate::core::judge::protocol;
 use crate::core::judge::tenure::Lock;
 use crate::core::rules::context::Context;
-use crate::dcs::RecordState;
+use crate::dcs::{ClusterView, RecordState};
+use crate::time::MonoTime;
 use std::time::Duration;
 
 /// An agent decides at least this often, even if nothing happens.
@@ -36,6 +39,21 @@ pub fn take_note(cx: &mut Context) {
             note(cx, late, "the lease was not extended", cause);
         }
     }
+    if let Some((epoch, at)) = held
+        && before.is_none_or(|(was, _)| was != epoch)
+        // A lease from before the agent's start was not claimed just now.
+        && Some(at) >= cx.memory.began
+        && now.since(at) >= Duration::from_millis(cx.settings.cluster.native.lease_ms) / 3
+    {
+        cx.memory.stalls.slow_claim_at = Some(now);
+        let cause = "this machine, its network or etcd is slow";
+        note(
+            cx,
+            now.since(at),
+            "the claim of the lock was not confirmed",
+            cause,
+        );
+    }
     if let Some(record) = cx.view().and_then(|view| view.record.as_ref()) {
         let (record, stalls) = (&record.record, &mut cx.memory.stalls);
         let (held, ours) = (
@@ -45,6 +63,35 @@ pub fn take_note(cx: &mut Context) {
         if std::mem::replace(&mut stalls.foreign_record, held && !ours) && held && ours {
             stalls.took_over_at = Some(now);
         }
+    }
+}
+
+/// Whether the leader may renew `/record` only on request. Only then does its lease grow.
+pub fn may_be_quiet(config: &ClusterConfig, view: &ClusterView) -> bool {
+    config.native.quiet_lease && protocol::all_challenge(view)
+}
+
+/// The lease for times in which a short one would stop a healthy leader, in milliseconds. It is about as long as a
+/// Patroni leader survives without etcd.
+pub fn long_lease_ms(config: &ClusterConfig) -> u64 {
+    let two_thirds = config.timing.ttl().as_secs().min(900) * 2_000 / 3;
+    config.native.lease_ms.max(two_thirds)
+}
+
+/// Whether something that happened `at` that time still calls for a longer lease.
+pub fn is_recent(cx: &Context, at: Option<MonoTime>) -> bool {
+    at.is_some_and(|at| cx.seen.now.since(at) < 2 * cx.settings.cluster.timing.ttl())
+}
+
+/// The lease to claim, in milliseconds. It must outlast two responses of etcd, to the claim and to the first renewal.
+/// The worst case: after a slow claim, the next leader that is lost at once is replaced later, but before `ttl`.
+pub fn first_lease_ms(cx: &Context) -> u64 {
+    let config = &cx.settings.cluster;
+    let may_grow =
+        config.native.adaptive && cx.view().is_some_and(|view| may_be_quiet(config, view));
+    match may_grow && is_recent(cx, cx.memory.stalls.slow_claim_at) {
+        true => long_lease_ms(config),
+        false => config.native.lease_ms,
     }
 }
 

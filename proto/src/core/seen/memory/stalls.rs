@@ -25,6 +25,9 @@ pub struct Stalls {
     pub foreign_record: bool,
     /// When this member took over from a leader that had not released the lock.
     pub took_over_at: Option<MonoTime>,
+    /// When a claim of the leader lock was last confirmed only after a third of the usual lease.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub slow_claim_at: Option<MonoTime>,
     /// Since when this leader has been the only member.
     pub alone_since: Option<MonoTime>,
     /// A member that still has its key does not respond to this leader.
