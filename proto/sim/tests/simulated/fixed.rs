@@ -119,6 +119,47 @@ fn a_request_expires_while_the_leader_lacks_etcd() {
     );
 }
 
+/// With the usual lease, each new leader would stop before etcd has confirmed its first renewal.
+#[test]
+fn one_failover_suffices_while_etcd_needs_seconds_for_each_response() {
+    for (sync, later) in [("off", SEC), ("quorum", SEC), ("on", 3 * SEC)] {
+        let faults = [(EtcdLate, 0, 0, 200_000), (PowerLoss, 0, 70_000, 130_000)];
+        let mut plan = Plan::written(Shape::of(&DEFAULTS, 3, sync), &faults);
+        plan.conditions.etcd_later = later;
+        with_seeds(5, plan, |outcome| outcome.promotions == 1);
+    }
+}
+
+/// The worst case of the long first lease: its holder is lost at any moment of its takeover.
+#[test]
+fn a_successor_that_is_lost_beside_a_slow_etcd_is_replaced() {
+    for lost in (95_000..125_000).step_by(3_000) {
+        let faults = [
+            (EtcdLate, 0, 0, 130_000),
+            (PowerLoss, 0, 70_000, 130_000),
+            (Isolate, 1, lost, 70_000),
+        ];
+        let mut plan = Plan::written(Shape::of(&USUAL, 3, "off"), &faults);
+        plan.conditions.etcd_later = SEC;
+        with_seeds(2, plan, |outcome| outcome.promotions > 0);
+    }
+}
+
+/// The second standby lacks etcd like the leader, and gives grants although it does not stream.
+#[test]
+fn a_leader_without_etcd_whose_commits_wait_for_two_standbys_is_replaced() {
+    let shape = Shape {
+        count: 2,
+        ..Shape::of(&DEFAULTS, 3, "quorum")
+    };
+    let faults = [
+        (CutEtcd, 0, 0, 150_000),
+        (CutEtcd, 2, 0, 150_000),
+        (FlapPg, 2, 9_000, 141_000),
+    ];
+    always(Plan::written(shape, &faults), |run| run.pause < 90 * SEC);
+}
+
 #[test]
 fn a_deleted_lock_is_waited_out() {
     let faults = [
@@ -162,7 +203,11 @@ fn the_advice_of_explain_restores_writes() {
         // The leader must kill PostgreSQL, and cannot learn the position of the lost voter.
         (
             "quorum",
-            &[(PowerLoss, 1, 0, 1_000), (PostmasterStopped, 0, 500, 1_000)],
+            &[
+                (PostmasterStopped, 0, 0, 1_000),
+                (PowerLoss, 1, 0, 1_000),
+                (GuardianKilled, 0, 100, 1_000),
+            ],
         ),
         (
             "quorum",

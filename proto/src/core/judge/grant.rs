@@ -5,7 +5,8 @@ use super::failsafe::{listed, present};
 use super::tenure::{self, Lock};
 use super::{election, protocol};
 use crate::config::Settings;
-use crate::core::seen::{Memory, Observation, Process, Sql};
+use crate::core::seen::{Memory, Observation, PeerAnswer, Process, RESPONSE_LIMIT, Sql};
+use crate::dcs::SyncRecord;
 use crate::ids::MemberName;
 
 /// Whether to agree not to take over from `caller`, a leader that cannot reach etcd (a failsafe
@@ -61,5 +62,24 @@ pub fn answer(
         // Without etcd the leader cannot remove us from `/sync`, so its commits would stay blocked.
         return Err("commits wait for this member, which does not stream".into());
     }
+    if awaited && !s.cluster.pause && lacks_standbys(o, &view.sync) {
+        return Err("commits wait for another member, which does not stream".into());
+    }
     Ok(())
+}
+
+/// Whether commits wait for more than one standby. Then one that lacks etcd too may block them, and still give grants.
+pub fn depends_on_others(sync: &SyncRecord) -> bool {
+    sync.standbys.len() > sync.quorum as usize + 1
+}
+
+/// Whether too many synchronous standbys have just reported that they do not stream. The worst case: one of them
+/// restarts for longer than the lease, and a failover replaces a primary whose commits would have resumed.
+fn lacks_standbys(o: &Observation, sync: &SyncRecord) -> bool {
+    let is_idle = |(name, answer): &(&MemberName, &PeerAnswer)| {
+        sync.lists(name)
+            && o.now < answer.ends_at() + RESPONSE_LIMIT
+            && (answer.status.as_ref()).is_some_and(|status| !status.streaming)
+    };
+    depends_on_others(sync) && o.peers.iter().filter(is_idle).count() > sync.quorum as usize
 }

@@ -10,7 +10,7 @@ use super::steps::peers;
 use super::steps::{configure, upstream};
 use super::{rejoin, requests};
 use crate::core::decision::Action;
-use crate::core::judge::lag;
+use crate::core::judge::{grant, lag};
 use crate::core::reason::Reason;
 use crate::core::rules::steps::upstream::Source;
 use crate::core::seen::{SqlSample, Upstream};
@@ -151,4 +151,17 @@ pub fn watch_arrivals(cx: &mut Context) {
     cx.memory
         .stream
         .observe(cx.seen.now, lag::position(sample), leaders);
+    if caller.is_some_and(|caller| cx.seen.now < caller.until(cx.settings.cluster.timing.ttl())) {
+        watch_standbys(cx);
+    }
+}
+
+/// The next grant also depends on whether the other synchronous standbys stream.
+fn watch_standbys(cx: &mut Context) {
+    let sync = cx.view().map(|view| &view.sync);
+    if let Some(sync) = sync.filter(|sync| grant::depends_on_others(sync)) {
+        let mut standbys = peers::known(cx);
+        standbys.retain(|name| sync.lists(name));
+        peers::poll(cx, &standbys, Duration::from_secs(1));
+    }
 }
