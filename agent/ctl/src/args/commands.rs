@@ -39,7 +39,7 @@ pub struct Dsn {
     pub cluster_name: Option<String>,
     #[command(flatten)]
     pub group: Group,
-    /// Use the first member with this role. Default: the leader
+    /// Use the first member with this role, by default the leader
     #[arg(short, long, value_enum)]
     pub role: Option<Role>,
     /// Use the member with this name
@@ -62,7 +62,7 @@ pub struct Query {
     /// File with SQL; - is standard input
     #[arg(short, long)]
     pub file: Option<PathBuf>,
-    /// Use the first member with this role. Default: the leader
+    /// Use the first member with this role, by default the leader
     #[arg(short, long, value_enum)]
     pub role: Option<Role>,
     /// Use the member with this name
