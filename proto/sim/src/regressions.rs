@@ -3,6 +3,7 @@
 
 use super::clock::MS;
 use super::faults::{Fault, Kind};
+use super::run::presets::DEFAULTS;
 use super::run::{Plan, Shape};
 
 const TUNED: Shape = Shape {
@@ -61,6 +62,9 @@ fn plan((what, seed, shape, faults): &Row, birth: bool) -> (&'static str, Plan) 
 /// Faults during the bootstrap of the cluster.
 #[rustfmt::skip]
 const BIRTHS: &[Row] = &[
+    ("a leader whose write of /sync was refused does not promote itself by its outdated copy of the key", 1_798_628_377_095_401, Shape { preset: Some(&DEFAULTS), nodes: 2, strict: false, profile: "", rewind: false, wipe: false, quiet: true, ..TUNED }, &[
+        (Kind::CutAfterWrite, 3_618_200_555, 6_177, 1, 1, 3_650_184_770, true),
+    ]),
     ("a member releases its claim to bootstrap when another member has already created a server", 1_798_500_000_139_278, Shape { nodes: 2, strict: false, quiet: true, ..TUNED }, &[
         (Kind::LeaseRevoked, 795_974_255, 8_329, 0, 0, 4_294_603_164, false),
         (Kind::CutAfterWrite, 423_284_551, 1_074, 1, 1, 1_815_075_171, true),

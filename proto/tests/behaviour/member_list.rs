@@ -404,12 +404,33 @@ fn the_announcement_bars_an_unlisted_member_whatever_the_setting_is_now() {
     }
 }
 
+/// A late write of the old leader may change the quorum, and the new leader takes its names from its copy of the key.
+#[test]
+fn a_claim_in_quorum_mode_fails_if_the_sync_key_has_changed() {
+    let sync = r#"{"leader": "node1", "sync_standby": "node2", "quorum": 0}"#;
+    let scene = abandoned(json!({"synchronous_mode": "quorum"}), &["node1", "node2"]);
+    let actions = scene.key("sync", Some(sync)).decide().0.actions;
+    let claim = actions.iter().find_map(|action| match action {
+        Action::Write { task, txn } if *task == Task::Lock => Some(txn),
+        _ => None,
+    });
+    let unchanged = Compare::Unchanged(Key::Sync, Revision(5));
+    assert!(claim.expect("a claim").when.contains(&unchanged));
+}
+
 /// The leader may be continuing on the grants of node3, which cannot reach etcd either.
 #[test]
 fn deleting_the_record_does_not_free_an_unlisted_member() {
     let is_barred = |dynamic: Value, listed: &[&str]| {
         let scene = abandoned(dynamic, listed).key("record", None);
-        failsafe::bars(&view(&scene), &scene.s.cluster, &scene.s.me)
+        let (view, config, me) = (view(&scene), &scene.s.cluster, &scene.s.me);
+        assert!(!failsafe::bars(&view, config, me), "its WAL still counts");
+        let barred = scene.job().0 == "race-not-best";
+        assert_eq!(
+            failsafe::second_primary(&view, config, me).is_some(),
+            barred
+        );
+        barred
     };
     assert!(is_barred(json!({}), &["node1", "node3"]));
     assert!(!is_barred(json!({}), &["node1", "node2"]));

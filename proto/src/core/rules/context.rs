@@ -345,16 +345,13 @@ impl<'a> Context<'a> {
         self.view().is_some_and(tenure::is_native)
     }
 
-    /// Whether the outcome of the last write of `/sync` is known. A restarted agent does not know which writes were
-    /// sent before the restart.
+    /// Whether our last write of `/sync` was committed, so that the view shows it and no earlier write can follow. After
+    /// a refusal the key has a value that the watch may not have delivered yet. A restarted agent does not know which
+    /// writes were sent before the restart.
     pub fn sync_key_is_known(&self) -> bool {
         let outcome = self.outcome(Task::Sync).map(|outcome| &outcome.result);
-        matches!(
-            outcome,
-            Some(TaskResult::Txn(
-                TxnOutcome::Committed(_) | TxnOutcome::Refused
-            ))
-        )
+        matches!(outcome, Some(TaskResult::Txn(TxnOutcome::Committed(_))))
+            && !self.seen.in_flight.contains(&Task::Sync)
     }
 
     /// Whether this agent has sent a write of `/sync` that etcd may still commit, or may have committed unnoticed.

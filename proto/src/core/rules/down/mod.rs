@@ -235,13 +235,16 @@ fn start_alone(cx: &mut Context) -> Reason {
 mod tests {
     use crate::core::rules::fixture::leader;
     use crate::core::seen::Process;
+    use crate::dcs::txn::TxnOutcome;
+    use crate::ids::Revision;
     use serde_json::json;
 
     #[test]
     fn a_restarted_agent_starts_a_crashed_primary_with_the_standbys_of_the_sync_key() {
         for mode in [true, false] {
             let scene = leader(json!({"synchronous_mode": mode}));
-            let mut scene = scene.synchronous("a", "b", 0, "b");
+            let scene = scene.synchronous("a", "b", 0, "b");
+            let mut scene = scene.wrote_sync(TxnOutcome::Committed(Revision(5)));
             scene.seen.postgres.conf = None;
             scene.seen.postgres.process = Process::Gone;
             assert_eq!(scene.orders().1.as_deref(), Some("b"), "mode {mode}");

@@ -8,7 +8,8 @@ use crate::core::judge::{quorum, sync, transactions};
 use crate::core::rules::context::Context;
 use crate::core::rules::steps::configure::{self, Role};
 use crate::core::rules::steps::peers;
-use crate::core::seen::{SqlSample, Task};
+use crate::core::seen::{SqlSample, Task, TaskResult};
+use crate::dcs::txn::TxnOutcome;
 use crate::ids::STRICT_PLACEHOLDER;
 use std::time::Duration;
 
@@ -156,6 +157,14 @@ fn carry_out(cx: &mut Context, step: SyncStep, sample: &SqlSample) {
         SyncStep::Wait(_) => {
             cx.probe(Duration::from_millis(100));
         }
-        SyncStep::Settled => {}
+        SyncStep::Settled => {
+            // A write without a response is not repeated here, because etcd may be full.
+            let result = cx.outcome(Task::Sync).map(|outcome| &outcome.result);
+            if result == Some(&TaskResult::Txn(TxnOutcome::Refused))
+                && view.leader_name() == Some(&cx.settings.me)
+            {
+                configure::settle_sync_key(cx);
+            }
+        }
     }
 }

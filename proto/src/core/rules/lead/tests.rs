@@ -37,7 +37,8 @@ fn standby_names_change_only_when_the_outcome_of_the_last_sync_write_is_known() 
     let both = Some((vec!["b".to_owned(), "c".to_owned()], 1));
     for (outcome, rewritten) in [
         (Some(committed()), false),
-        (Some(TxnOutcome::Refused), false),
+        // The key has changed, and the watch may not show that yet.
+        (Some(TxnOutcome::Refused), true),
         (Some(unknown()), true),
         // A restarted agent does not know which writes were sent before the restart.
         (None, true),
@@ -342,7 +343,7 @@ fn a_restarted_agent_that_cannot_reload_keeps_the_synchronous_standbys() {
         let mut scene =
             leader(json!({"synchronous_mode": true, "synchronous_mode_strict": strict}))
                 .synchronous("a", standbys, 0, names)
-                .wrote_sync(TxnOutcome::Refused);
+                .wrote_sync(committed());
         scene.seen.postgres.conf = None;
         let pause = Duration::from_secs(3);
         scene.memory.sync.rewrite_is_due(NOW - pause, pause);
@@ -415,4 +416,26 @@ fn a_recovery_between_two_samples_fails_the_health_check() {
         assert_eq!(why.is_some(), fails, "{pid}");
         scene.memory = memory;
     }
+}
+
+/// Otherwise the outcome would stay in doubt, and one silent voter would stop the primary in an outage of etcd.
+#[test]
+fn a_refused_write_of_the_sync_key_is_followed_by_one_that_commits() {
+    let settled = leader(quorum()).synchronous("a", "b,c", 1, "ANY 1 (b,c)");
+    let written = |outcome| standbys(settled.clone().wrote_sync(outcome).orders().0);
+    assert_eq!(written(committed()), None);
+    let unchanged = (vec!["b".to_owned(), "c".to_owned()], 1);
+    assert_eq!(written(TxnOutcome::Refused), Some(unchanged));
+}
+
+/// A write of the previous agent may still list a standby, for which the started primary would not wait.
+#[test]
+fn a_restarted_agent_rewrites_the_sync_key_before_it_starts_the_primary() {
+    let mut scene = leader(quorum()).synchronous("a", "", 0, "");
+    let postgres = &mut scene.seen.postgres;
+    (postgres.process, postgres.sql, postgres.conf) = (Process::Gone, Sql::None, None);
+    let (key, names) = scene.orders();
+    assert_eq!((standbys(key), names), (Some((Vec::new(), 0)), None));
+    let (key, names) = scene.wrote_sync(committed()).orders();
+    assert_eq!((key, names.as_deref()), (None, Some("")));
 }

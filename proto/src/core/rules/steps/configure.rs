@@ -3,6 +3,7 @@
 pub use crate::core::judge::wanted::Role;
 
 use crate::core::decision::{Action, WantedConf};
+use crate::core::judge::{sync, transactions};
 use crate::core::rules::context::Context;
 use crate::core::seen::{SqlSample, Task};
 
@@ -31,11 +32,27 @@ pub fn as_role(cx: &mut Context, role: Role<'_>) -> bool {
 /// Whether a primary that is launched now has names that cover `/sync`. If not, they are ordered.
 pub fn before_start(cx: &mut Context) -> bool {
     let conf = cx.seen.postgres.conf.as_ref();
+    if conf.is_none() && !settle_sync_key(cx) {
+        return false;
+    }
     let ready = !cx.replicates_synchronously() || conf.is_some_and(|conf| conf.as_primary);
     ready
         || cx
             .view()
             .is_none_or(|view| as_role(cx, Role::Starting(&view.sync, conf)))
+}
+
+/// Whether no earlier write of our `/sync` can still arrive, or be missing from the view (guarantee S3). If one can, the
+/// key is rewritten unchanged.
+pub fn settle_sync_key(cx: &mut Context) -> bool {
+    let in_doubt = cx.settings.cluster.is_synchronous() && !cx.sync_key_is_known();
+    let key = cx.view().map(|view| &view.sync);
+    let Some(key) = key.filter(|key| in_doubt && sync::keeps_key(key, &cx.settings.me)) else {
+        return true;
+    };
+    let txn = transactions::write_sync(key, cx.settings, &key.standbys, key.quorum);
+    cx.write(Task::Sync, txn);
+    false
 }
 
 /// As [`before_start`], for a restart in the same role. In synchronous mode the placeholder suffices, so that a server

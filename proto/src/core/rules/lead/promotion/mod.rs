@@ -160,6 +160,10 @@ fn prepare_sync(cx: &mut Context) -> Option<Reason> {
         cx.write(Task::Sync, txn);
         return Some(preparing("the sync key"));
     }
+    if cx.settings.cluster.is_synchronous() && cx.seen.dcs.watching_since.is_none() {
+        // Our own commits do not reach the view while the watch is interrupted.
+        return Some(preparing("the sync key"));
+    }
     let configured = configure::as_role(cx, configure::Role::Promoting(view, &cx.settings.me));
     if cx.settings.cluster.synchronous_mode == SyncMode::Off {
         // Commits are asynchronous, so a configuration that PostgreSQL rejects need not block the promotion.

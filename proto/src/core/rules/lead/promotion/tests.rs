@@ -4,7 +4,8 @@ use super::*;
 use crate::core::decision::{Action, Decision};
 use crate::core::rules::fixture::{Fixture, NOW, candidate};
 use crate::core::seen::{PeerAnswer, PeerStatus};
-use crate::ids::JobId;
+use crate::dcs::txn::TxnOutcome;
+use crate::ids::{JobId, Revision};
 use crate::wal::Lsn;
 use serde_json::json;
 
@@ -126,4 +127,29 @@ fn an_asynchronous_promotion_deletes_a_leftover_sync_key_first() {
         task: Task::Sync,
         txn: transactions::delete_sync(&scene.view().sync, &scene.settings),
     }));
+}
+
+/// Our earlier write, whose response was lost, has listed a standby. That standby may be taking over, so commits must
+/// wait for it.
+#[test]
+fn a_refused_write_of_the_sync_key_does_not_allow_the_promotion() {
+    for mode in [json!(true), json!("quorum")] {
+        let scene = candidate(json!({ "synchronous_mode": mode })).synchronous("a", "", 0, "");
+        let after = |outcome| scene.clone().wrote_sync(outcome).decide().0.reason.rule();
+        assert_eq!(after(TxnOutcome::Committed(Revision(5))), "promote");
+        assert_eq!(after(TxnOutcome::Refused), "prepare-promotion");
+    }
+}
+
+#[test]
+fn a_promotion_waits_until_its_copy_of_the_sync_key_is_certain() {
+    let scene = candidate(json!({"synchronous_mode": "quorum"})).synchronous("a", "", 0, "");
+    let scene = scene.wrote_sync(TxnOutcome::Committed(Revision(5)));
+    let (mut writes_again, mut without_watch) = (scene.clone(), scene);
+    writes_again.seen.in_flight.insert(Task::Sync);
+    // Our own commits do not reach the copy meanwhile.
+    without_watch.seen.dcs.watching_since = None;
+    for scene in [writes_again, without_watch] {
+        assert_eq!(scene.decide().0.reason.rule(), "prepare-promotion");
+    }
 }

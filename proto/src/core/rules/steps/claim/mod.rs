@@ -115,13 +115,15 @@ fn free_lock(cx: &Context, view: &ClusterView) -> Txn {
         // Guarantee S3: empty a restored `/sync`. Its standbys may lack commits, and would be
         // trusted again in the new epoch.
         _ if view.sync.is_active() && outdated::is_outdated(cx) => Some(Vec::new()),
-        // `/sync` must name us before the promotion anyway. Writing it with the lock saves a round trip, and the
-        // transaction fails if the old leader has changed the key.
+        // `/sync` must name us before the promotion anyway. Writing it with the lock saves a round trip.
         SyncMode::On => Some(sync::pre_promotion(view, &cx.settings.me, strict).standbys),
         SyncMode::Off | SyncMode::Quorum => None,
     };
-    if let Some(standbys) = standbys {
+    if standbys.is_some() || cx.settings.cluster.is_synchronous() {
+        // Guarantee S3: the election and the names for the promotion rest on our copy of the key.
         txn.when.push(transactions::sync_as_read(&view.sync));
+    }
+    if let Some(standbys) = standbys {
         txn.then.push(Op::put(
             Key::Sync,
             SyncRecord::value(&cx.settings.me, &standbys, 0),
