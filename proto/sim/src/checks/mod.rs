@@ -243,7 +243,11 @@ impl World {
         let Some(epoch) = self.nodes[n].armed_last else {
             return false;
         };
-        let leads = self.record().is_some_and(|r| r.owner == self.names[n]);
+        // A restore of etcd may bring back the record of the replaced leader.
+        let is_restored = |epoch: u64| self.checks.restored && epoch < self.checks.restored_after;
+        let leads = self
+            .record()
+            .is_some_and(|r| r.owner == self.names[n] && !is_restored(r.epoch.0));
         !leads && self.checks.fenced.range(epoch.0 + 1..).next().is_some()
     }
 

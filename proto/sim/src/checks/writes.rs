@@ -46,14 +46,7 @@ impl World {
         if spared.is_some_and(|n| !self.nodes[n].pg.writable()) {
             self.fail("L5: etcd is full, and the primary has stopped");
         }
-        // PostgreSQL stops waiting for its last standby only when an immediate checkpoint has ended.
-        let lingers = self.nodes.iter().any(|node| {
-            let prepares = node
-                .agent
-                .as_ref()
-                .is_some_and(|agent| agent.m.preparation.is_some());
-            prepares && node.pg.shown.is_empty() && node.pg.checkpoint_until > self.now
-        });
+        let lingers = (0..self.nodes.len()).any(|n| self.waits_for_its_checkpoint(n));
         let excused =
             lingers || self.is_busy() || self.standby_leader().is_some() || self.lock_is_occupied();
         if excused || !self.faults_are_clear_cut() || !self.has_good_candidate() {
@@ -67,6 +60,17 @@ impl World {
             let why = self.leader().err().unwrap_or_default();
             self.fail(format!("L11: no commit for {} s: {why}", waited / SEC));
         }
+    }
+
+    /// PostgreSQL stops waiting for its last standby only when an immediate checkpoint has ended (L8), and a rewind
+    /// needs that checkpoint, too. The agent must not begin one if it can foresee the wait.
+    fn waits_for_its_checkpoint(&self, n: usize) -> bool {
+        let (agent, pg) = (self.nodes[n].agent.as_ref(), &self.nodes[n].pg);
+        let prepares = agent.is_some_and(|agent| agent.m.preparation.is_some());
+        let is_alone = || !self.conns.values().any(|conn| conn.primary == n);
+        pg.checkpoint_until > self.now
+            && (prepares || pg.waits_were_wanted)
+            && (pg.shown.is_empty() || is_alone())
     }
 
     fn faults_are_clear_cut(&self) -> bool {

@@ -14,10 +14,13 @@ const BULK: u64 = 3 << 20;
 impl World {
     /// Begins an immediate checkpoint after the current one, and returns the time until it ends.
     pub fn begin_checkpoint(&mut self, n: usize) -> T {
+        let streams = self.conns.values().any(|conn| conn.primary == n);
         let (full, pg) = (self.conditions.checkpoint, &mut self.nodes[n].pg);
         if full == 0 {
             return 0;
         }
+        pg.waits_were_wanted =
+            (streams || self.config.synchronous_mode_strict) && !pg.shown.is_empty();
         let begins = pg.checkpoint_until.max(self.now);
         let last = pg
             .checkpoint_began

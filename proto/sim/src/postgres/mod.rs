@@ -80,6 +80,8 @@ pub struct Pg {
     /// When the last immediate checkpoint began, and when it ends.
     pub checkpoint_began: Option<T>,
     pub checkpoint_until: T,
+    /// When that checkpoint began, commits were expected to keep waiting: for a standby that streamed, or strictly.
+    pub waits_were_wanted: bool,
     /// The end of work that grows with the database: see [`World::is_busy`].
     pub busy_until: T,
     /// How often the postmaster has recovered from a killed backend.
@@ -130,6 +132,7 @@ impl Pg {
             writable_since: None,
             checkpoint_began: None,
             checkpoint_until: 0,
+            waits_were_wanted: false,
             busy_until: 0,
             resets: 0,
             loads: false,
