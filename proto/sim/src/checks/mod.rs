@@ -55,6 +55,8 @@ pub struct Checks {
     taken_from: Option<proto::ids::MemberName>,
     /// The members whose disks remembered the last state when etcd was restored.
     informed: BTreeSet<usize>,
+    /// The members that were down at the restore, and whose disks do not show that the lease has grown since the snapshot.
+    unaware_of_lease: BTreeSet<usize>,
     /// When a fault last began or ended.
     pub changed_at: T,
     /// A member could not detect that etcd was restored from a snapshot.

@@ -31,6 +31,14 @@ impl World {
                 })
         };
         self.checks.informed = (0..self.nodes.len()).filter(stored).collect();
+        let lease = |store: &Store| Some(self.reader.record(store.get("record")?)?.l_ms);
+        let (restored, actual) = (lease(snapshot), lease(&self.store));
+        let is_unaware = |n: &usize| {
+            let (node, known) = (&self.nodes[*n], self.nodes[*n].disk.remembered.as_ref());
+            let remembered = known.and_then(|known| Some(known.record.as_ref()?.l_ms));
+            node.agent.is_none() && remembered <= restored && restored < actual
+        };
+        self.checks.unaware_of_lease = (0..self.nodes.len()).filter(is_unaware).collect();
         self.checks.restored = true;
         self.checks.restored_after = self.checks.highest_epoch;
     }
@@ -58,6 +66,7 @@ impl World {
 
     /// A restore goes unnoticed only if no member that remembers the later state responds.
     pub(super) fn claimed_a_restored_record(&mut self, n: usize) {
+        self.checks.lease_broken |= self.checks.unaware_of_lease.contains(&n);
         let tells = |m: &usize| self.can_tell(*m, n) && self.net.both(Plane::Etcd, *m, ETCD);
         if self.checks.restored && !self.checks.informed.iter().any(tells) {
             self.past_is_forgotten();

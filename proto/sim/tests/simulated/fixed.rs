@@ -160,6 +160,23 @@ fn a_leader_without_etcd_whose_commits_wait_for_two_standbys_is_replaced() {
     always(Plan::written(shape, &faults), |run| run.pause < 90 * SEC);
 }
 
+/// The backup has the short lease from before a member left. The other standby runs during the restore, or starts later.
+#[test]
+fn a_lease_that_has_grown_since_the_backup_of_etcd_is_waited_out() {
+    let faults = [
+        (EtcdRestored, 0, 0, 10_700),
+        (Shutdown, 1, 3_000, 60_000),
+        (Isolate, 0, 6_000, 45_000),
+        (AgentCrash, 2, 9_000, 2_000),
+    ];
+    for faults in [&faults[..3], &faults] {
+        always(
+            Plan::written(Shape::of(&DEFAULTS, 3, "off"), faults),
+            |outcome| outcome.promotions == 1,
+        );
+    }
+}
+
 #[test]
 fn a_deleted_lock_is_waited_out() {
     let faults = [

@@ -5,7 +5,7 @@ use super::{epochs, peers};
 use crate::core::judge::{election, tenure};
 use crate::core::rules::context::Context;
 use crate::core::seen::{EtcdProgress, HeartbeatSeen, Remembered};
-use crate::dcs::{ClusterView, FailoverRecord, Initialize};
+use crate::dcs::{ClusterView, FailoverRecord, Initialize, LeaseRecord};
 use crate::ids::Epoch;
 use crate::ids::Revision;
 use crate::time::MonoTime;
@@ -38,6 +38,7 @@ pub fn take_note(cx: &mut Context) {
     let (epoch, seq) = (entry.record.epoch, entry.record.seq);
     progress.missing_since = None;
     progress.unproved |= progress.first.is_none() && known.is_some();
+    note_shortened_lease(progress, known, &entry.record, cx.seen.now);
     // A leader that has not noticed a restore yet still sends heartbeats, so they do not overrule the disk.
     let is_new = |beat: &HeartbeatSeen| {
         cx.seen
@@ -66,6 +67,24 @@ pub fn take_note(cx: &mut Context) {
         return;
     }
     (progress.newest, progress.outdated) = ((epoch, sync), None);
+}
+
+/// A backup from the same leadership looks current, but the lease may have grown since (guarantee S2x). That is possible
+/// if etcd was replaced under this agent, or if the disk remembers a longer lease. A renewal rules it out.
+fn note_shortened_lease(
+    progress: &mut EtcdProgress,
+    known: Option<&Remembered>,
+    record: &LeaseRecord,
+    now: MonoTime,
+) {
+    let was_longer = |old: &LeaseRecord| old.epoch == record.epoch && old.l_ms > record.l_ms;
+    let is_possible = progress.newest.0 == record.epoch
+        || known.is_some_and(|known| known.record.as_ref().is_some_and(was_longer));
+    match progress.first {
+        None => progress.shortened_at = is_possible.then_some(now),
+        Some(first) if first != (record.epoch, record.seq) => progress.shortened_at = None,
+        Some(_) => {}
+    }
 }
 
 /// Whether the disk knows a later leadership or a later `/sync`. Keys that were copied to another etcd have lower

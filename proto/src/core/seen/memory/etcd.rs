@@ -20,4 +20,7 @@ pub struct EtcdProgress {
     pub missing_since: Option<MonoTime>,
     /// The revision of etcd up to which the disk is known to remember the cluster.
     pub stored: Option<Revision>,
+    /// Since when `/record` may be from a backup that shows a shorter lease than its owner has.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub shortened_at: Option<MonoTime>,
 }

@@ -185,3 +185,17 @@ pub fn lock_deleted(cx: &mut Context) -> Option<Reason> {
         "/record was deleted: waiting for ttl, until the last leader's lease is over",
     ))
 }
+
+/// Guarantee S2x: the owner of a restored `/record` may have a longer lease than the key shows, but none beyond `ttl`.
+/// The worst case: the lease was merely shortened while this agent was down, and the failover takes as long as Patroni's.
+pub fn lease_may_be_longer(cx: &mut Context) -> Option<Reason> {
+    let record = &cx.view()?.record.as_ref()?.record;
+    let until = cx.memory.etcd.shortened_at? + cx.settings.cluster.timing.ttl();
+    if record.state != RecordState::Held || record.owner == cx.settings.me || cx.seen.now >= until {
+        return None;
+    }
+    cx.wake(until);
+    Some(not_allowed(
+        "/record may be from a backup: waiting for ttl, until the last leader's lease is over",
+    ))
+}

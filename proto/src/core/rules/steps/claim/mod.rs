@@ -37,8 +37,9 @@ pub fn admit(cx: &mut Context, Excluded(why): Excluded) -> Result<Admitted, Reas
     if matches!(why, Exclusion::Ourselves | Exclusion::NewCluster(_)) {
         return Ok(Admitted(why));
     }
+    let needs_no_wait = cx.paused() || why == Exclusion::Operator;
     // Each condition, and whether this claim is exempt from it.
-    let table: [(Bar, bool); 8] = [
+    let table: [(Bar, bool); 9] = [
         (bars::failed_lately, false),
         (bars::tagged, false),
         (bars::locked_out, false),
@@ -48,10 +49,8 @@ pub fn admit(cx: &mut Context, Excluded(why): Excluded) -> Result<Admitted, Reas
         (bars::open_grant, false),
         // In pause no primary stops at the end of its lease, so waiting for that would prove nothing.
         (bars::unknown_cluster, cx.paused()),
-        (
-            bars::lock_deleted,
-            cx.paused() || why == Exclusion::Operator,
-        ),
+        (bars::lock_deleted, needs_no_wait),
+        (bars::lease_may_be_longer, needs_no_wait),
         (bars::not_in_failsafe, why == Exclusion::Operator),
     ];
     let mut applicable = table.into_iter().filter(|(_, exempt)| !exempt);
