@@ -41,9 +41,9 @@ fn a_primary_that_fails_every_new_session_is_replaced() {
             std::fs::remove_file(segment?.path())?;
         }
         ensure!(old.sql("SELECT 1").await.is_err(), "sessions still work");
+        cluster.led_by(1 - leader).await?;
         old.logs("new sessions fail: could not open shared memory segment")
-            .await?;
-        cluster.led_by(1 - leader).await.map(drop)
+            .await
     });
 }
 

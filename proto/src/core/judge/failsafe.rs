@@ -10,7 +10,7 @@
 //! `vouch_ms`, and unlisted members wait for as long as that field is set. Only the leader removes it, by a renewal,
 //! after which the takeover wait begins again and outlasts all grants.
 
-use super::fencing;
+use super::{fencing, protocol};
 use crate::config::{ClusterConfig, Settings};
 use crate::core::seen::Observation;
 use crate::dcs::{
@@ -250,7 +250,7 @@ pub fn may_continue_unannounced(
     view.record.is_none()
         && by_default
         && listed(view).nth(1).is_some()
-        && super::election::all_ours(view)
+        && protocol::all_ours(view)
         && !is_listed(view, name)
         && !all_renamed(view)
 }

@@ -20,6 +20,12 @@ pub fn speaks_our_protocol(capabilities: Option<Capabilities>) -> bool {
     capabilities.is_some_and(|c| c.protocol == PROTOCOL && c.record)
 }
 
+/// Whether every member runs garden-agent rather than Patroni.
+pub fn all_ours(view: &ClusterView) -> bool {
+    let mut members = view.members.values();
+    members.all(|member| member.record.capabilities.is_some())
+}
+
 /// Whether every member can ask an unresponsive leader to renew `/record` (a challenge), so that the leader need not
 /// rewrite it periodically.
 pub fn all_challenge(view: &ClusterView) -> bool {

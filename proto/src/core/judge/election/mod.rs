@@ -16,6 +16,7 @@ pub use handover::{Handover, Successors, Unfit, best_candidate, failover_possibl
 pub use preference::{Preference, is_near, preference, site_of};
 pub use verdict::Verdict;
 
+use super::protocol::all_ours;
 use super::remedy::divergence;
 use super::{failsafe, lag};
 use crate::config::{ClusterConfig, SyncMode, Tags};
@@ -443,12 +444,6 @@ pub fn claimed_timeline(view: &ClusterView, last: &LastLocked) -> Option<Timelin
     native
         .then(|| view.highest_timeline().max(published))
         .flatten()
-}
-
-/// Whether every member runs garden-agent rather than Patroni.
-pub fn all_ours(view: &ClusterView) -> bool {
-    let mut members = view.members.values();
-    members.all(|member| member.record.capabilities.is_some())
 }
 
 fn old_timeline(

@@ -3,7 +3,7 @@
 
 use super::answers;
 use crate::core::decision::LogLevel;
-use crate::core::judge::election;
+use crate::core::judge::protocol;
 use crate::core::rules::context::Context;
 use crate::core::rules::steps::{epochs, outdated, peers};
 use crate::core::seen::{PeerAnswer, SqlSample};
@@ -92,5 +92,5 @@ fn led_in_the_deleted_record(view: &ClusterView, sample: &SqlSample) -> bool {
     let promoted = view.highest_timeline();
     view.record.is_none()
         && promoted.is_none_or(|last| sample.timeline >= Some(last))
-        && election::all_ours(view)
+        && protocol::all_ours(view)
 }

@@ -2,7 +2,7 @@
 //! stale, and a member that they name may lack commits acknowledged since.
 
 use super::{epochs, peers};
-use crate::core::judge::{election, tenure};
+use crate::core::judge::{protocol, tenure};
 use crate::core::rules::context::Context;
 use crate::core::seen::{EtcdProgress, HeartbeatSeen, Remembered};
 use crate::dcs::{ClusterView, FailoverRecord, Initialize, LeaseRecord};
@@ -119,7 +119,7 @@ pub fn lost_lease_ends(cx: &Context) -> Option<MonoTime> {
 /// Whether another member that would use `/record` is the primary by its key, or has reserved the last timeline. That
 /// key outlasts a lease that is no longer renewed.
 fn has_traces_of_a_leader(cx: &Context) -> bool {
-    let Some(view) = cx.view().filter(|view| election::all_ours(view)) else {
+    let Some(view) = cx.view().filter(|view| protocol::all_ours(view)) else {
         return false;
     };
     let promoted = view.claimed_timeline().map(|claim| &claim.member);
