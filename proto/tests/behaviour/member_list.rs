@@ -404,6 +404,20 @@ fn the_announcement_bars_an_unlisted_member_whatever_the_setting_is_now() {
     }
 }
 
+/// `etcdutl snapshot restore --bump-revision` hides the restore from the watch.
+#[test]
+fn a_record_whose_counter_has_fallen_is_waited_out_for_ttl() {
+    let rule_after = |seq: u64| {
+        let earlier = abandoned(json!({}), &["node1", "node2"]);
+        let mut scene = earlier.clone();
+        let earlier = earlier.key("record", Some(&record(json!({ "seq": seq }))));
+        scene.m.etcd = earlier.decide().1.etcd;
+        scene.job().0
+    };
+    assert_eq!(rule_after(3), "race-claim");
+    assert_eq!(rule_after(4), "race-not-allowed");
+}
+
 /// A late write of the old leader may change the quorum, and the new leader takes its names from its copy of the key.
 #[test]
 fn a_claim_in_quorum_mode_fails_if_the_sync_key_has_changed() {

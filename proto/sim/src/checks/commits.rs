@@ -83,6 +83,7 @@ impl World {
         if now.epoch.0 > self.checks.highest_epoch {
             self.checks.highest_epoch = now.epoch.0;
             self.checks.epochs += 1;
+            self.checks.taken_at = self.now;
             self.checks.taken_from = before
                 .filter(|b| b.state == RecordState::Held)
                 .map(|b| b.owner.clone());

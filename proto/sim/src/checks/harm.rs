@@ -221,7 +221,8 @@ impl World {
                     .store
                     .get(&format!("members/{}", self.names[m]))
                     .is_some()
-                && self.now > self.checks.changed_at + REACTION
+                // The choice was made when the lock was taken, which may be long before the promotion.
+                && self.checks.taken_at > self.checks.changed_at + REACTION
                 && self.answers_rest(m)
                 && pg.run == Run::Starting
                 && pg.busy_until > self.now

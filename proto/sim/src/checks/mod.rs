@@ -53,6 +53,8 @@ pub struct Checks {
     restored_after: u64,
     /// The owner of the unreleased `/record` that the last claim has replaced. An expired `/leader` looks like a released one.
     taken_from: Option<proto::ids::MemberName>,
+    /// When that claim was committed.
+    taken_at: T,
     /// The members whose disks remembered the last state when etcd was restored.
     informed: BTreeSet<usize>,
     /// The members that were down at the restore, and whose disks do not show that the lease has grown since the snapshot.

@@ -70,7 +70,7 @@ pub fn take_note(cx: &mut Context) {
 }
 
 /// A backup from the same leadership looks current, but the lease may have grown since (guarantee S2x). That is possible
-/// if etcd was replaced under this agent, or if the disk remembers a longer lease. A renewal rules it out.
+/// if etcd was replaced under this agent, if `seq` has fallen, or if the disk remembers a longer lease. A renewal rules it out.
 fn note_shortened_lease(
     progress: &mut EtcdProgress,
     known: Option<&Remembered>,
@@ -80,10 +80,12 @@ fn note_shortened_lease(
     let was_longer = |old: &LeaseRecord| old.epoch == record.epoch && old.l_ms > record.l_ms;
     let is_possible = progress.newest.0 == record.epoch
         || known.is_some_and(|known| known.record.as_ref().is_some_and(was_longer));
-    match progress.first {
-        None => progress.shortened_at = is_possible.then_some(now),
-        Some(first) if first != (record.epoch, record.seq) => progress.shortened_at = None,
-        Some(_) => {}
+    let last = progress.last.replace((record.epoch, record.seq));
+    let has_fallen = last.is_some_and(|(epoch, seq)| epoch == record.epoch && seq > record.seq);
+    if has_fallen || (progress.first.is_none() && is_possible) {
+        progress.shortened_at = Some(now);
+    } else if last != progress.last {
+        progress.shortened_at = None;
     }
 }
 

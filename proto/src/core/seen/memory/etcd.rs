@@ -20,6 +20,9 @@ pub struct EtcdProgress {
     pub missing_since: Option<MonoTime>,
     /// The revision of etcd up to which the disk is known to remember the cluster.
     pub stored: Option<Revision>,
+    /// The epoch and `seq` in `/record` at the last decision.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last: Option<(Epoch, u64)>,
     /// Since when `/record` may be from a backup that shows a shorter lease than its owner has.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shortened_at: Option<MonoTime>,

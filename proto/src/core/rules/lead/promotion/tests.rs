@@ -153,16 +153,3 @@ fn a_promotion_waits_until_its_copy_of_the_sync_key_is_certain() {
         assert_eq!(scene.decide().0.reason.rule(), "prepare-promotion");
     }
 }
-
-/// A restart would cost a large standby minutes, and its next claim may succeed at once.
-#[test]
-fn a_lease_that_ends_before_the_promotion_leaves_the_standby_running() {
-    let mut scene = candidate(json!({"ttl": 30}));
-    let session = scene.seen.dcs.session.as_mut().expect("a session");
-    session.sent_at = NOW - Duration::from_secs(28);
-    let (decision, _) = scene.decide();
-    assert!(!stops(&decision) && decision.actions.contains(&Action::Disarm));
-    assert_eq!(decision.reason.rule(), "following-blind");
-    scene.memory.server.promotion_signalled(POSTMASTER);
-    assert!(stops(&scene.decide().0));
-}

@@ -6,7 +6,7 @@
 //! |---|---|---|
 //! | paused | cleared, unless a writable server has lost the lock | left |
 //! | not published yet | set by [`ready_to_publish`] | left |
-//! | the lock is ours | that of the lease or the failsafe grants | stopped shortly before it unless it is still a standby, or in [`isolation`] |
+//! | the lock is ours | that of the lease or the failsafe grants | stopped shortly before it, or in [`isolation`] |
 //! | cannot write | cleared, unless a claim is pending | left |
 //! | may write; another member leads, or our `/record` has expired | kept | stopped now |
 //! | may write; the lock may become ours again | kept | stopped before the deadline, or after `retry_timeout` |
@@ -104,13 +104,12 @@ fn with_lock(cx: &mut Context, tenure: &Tenure, server: Exposure) -> Option<Reas
         return None;
     }
     cx.wake(tenure.deadline);
-    let is_unpromoted = server == Exposure::ReadOnly && cx.seen.job.is_none();
     if writes {
         deadline::set(cx, tenure);
     } else if leaves || !cx.alive() {
         return None;
-    } else if cx.settings.cluster.standby_cluster.is_some() || is_unpromoted {
-        // A standby accepts no writes, so it keeps running. A renewal sets its deadline again.
+    } else if cx.settings.cluster.standby_cluster.is_some() {
+        // A standby leader accepts no writes, so it keeps running. A renewal sets its deadline again.
         if cx.sample().is_some() {
             deadline::clear(cx);
         }
