@@ -148,7 +148,15 @@ pub fn refresh(cx: &mut Context, whom: &Whom, since: MonoTime) -> bool {
 pub fn recent(cx: &mut Context, whom: &Whom, since: MonoTime, max_age: Duration) -> Option<Round> {
     let now = cx.seen.now;
     let usable = |a: &PeerAnswer| a.asked_at >= since && now < a.ends_at() + max_age;
-    if !ask(cx, whom, FIRST_RESULTS, usable) {
+    let is_due = |name: &MemberName| {
+        address(cx, name).is_some() && !cx.seen.peers.get(name).is_some_and(usable)
+    };
+    // Requests to distant members begin together. Otherwise one could always be open, and no round would be complete.
+    let renews = whom.iter().any(is_due);
+    let was_slow = |a: &PeerAnswer| a.status.is_some() && a.ends_at() > a.asked_at + FIRST_RESULTS;
+    if !ask(cx, whom, FIRST_RESULTS, |a| {
+        usable(a) && !(renews && was_slow(a))
+    }) {
         return None;
     }
     let mut round = received(cx, since);
@@ -179,4 +187,36 @@ pub fn numbers_in_use<'a>(
 ) -> impl Iterator<Item = (Epoch, Option<Timeline>)> + use<'a> {
     let all = cx.seen.peers.values().filter_map(|a| a.status.as_ref());
     all.map(|status| (status.epoch, status.timeline))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::rules::fixture::{NOW, leader};
+
+    #[test]
+    fn a_distant_member_is_queried_again_together_with_the_others() {
+        let asked = |c_took_ms: u64| {
+            let mut scene = leader(serde_json::json!({}));
+            scene.seen.dcs.view = Some(scene.view());
+            for (name, ago_ms, took_ms) in [("b", 800, 600), ("c", 100, c_took_ms)] {
+                let received_at = NOW - Duration::from_millis(ago_ms);
+                let answer = PeerAnswer {
+                    asked_at: received_at - Duration::from_millis(took_ms),
+                    received_at,
+                    status: Some(PeerStatus::default()),
+                    ..PeerAnswer::default()
+                };
+                scene.seen.peers.insert(name.into(), answer);
+            }
+            let mut cx = Context::new(&scene.seen, &scene.memory, &scene.settings);
+            let (whom, max_age) = (present(&cx), Duration::from_millis(700));
+            assert!(recent(&mut cx, &whom, MonoTime::default(), max_age).is_none());
+            match &cx.actions[..] {
+                [Action::AskPeers { peers, .. }] => peers.len(),
+                other => panic!("{other:?}"),
+            }
+        };
+        assert_eq!([asked(2), asked(600)], [1, 2]);
+    }
 }
