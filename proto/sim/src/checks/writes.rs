@@ -69,7 +69,7 @@ impl World {
         let prepares = agent.is_some_and(|agent| agent.m.preparation.is_some());
         let is_alone = || !self.conns.values().any(|conn| conn.primary == n);
         pg.checkpoint_until > self.now
-            && (prepares || pg.waits_were_wanted)
+            && (prepares || (pg.waits_were_wanted && pg.writable()))
             && (pg.shown.is_empty() || is_alone())
     }
 
