@@ -29,6 +29,12 @@ pub struct PeerAnswer {
     /// When this result was stored.
     #[serde(default)]
     pub received_at: MonoTime,
+    /// The response arrived after the request had been reported as open: the member is distant or busy.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub late: bool,
+    /// While this request is open, the late response to the one before.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub previous: Option<Box<PeerAnswer>>,
 }
 
 /// What a connection to the REST port shows of a member that does not answer.
@@ -108,6 +114,8 @@ impl PeerAnswer {
         self.retry = self.open
             && (timed_out || stored.retry)
             && self.asked_at < stored.ends_at() + RESPONSE_LIMIT;
+        self.late = stored.open && (self.status.is_some() || self.host == Host::Refuses);
+        self.previous = (self.open && stored.late).then(|| Box::new(stored));
         self
     }
 

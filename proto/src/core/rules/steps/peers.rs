@@ -145,23 +145,34 @@ pub fn refresh(cx: &mut Context, whom: &Whom, since: MonoTime) -> bool {
 }
 
 /// As [`once`], but a result expires after `max_age`, which must be well above [`FIRST_RESULTS`].
+///
+/// A late response also counts while the next request can be open. Otherwise one of several distant members could be
+/// awaited at all times. The worst case: such a member has failed, and still counts for [`RESPONSE_LIMIT`].
 pub fn recent(cx: &mut Context, whom: &Whom, since: MonoTime, max_age: Duration) -> Option<Round> {
-    let now = cx.seen.now;
-    let usable = |a: &PeerAnswer| a.asked_at >= since && now < a.ends_at() + max_age;
-    let is_due = |name: &MemberName| {
-        address(cx, name).is_some() && !cx.seen.peers.get(name).is_some_and(usable)
+    let (now, stored) = (cx.seen.now, &cx.seen.peers);
+    let is_newer = |a: &PeerAnswer, age| a.asked_at >= since && now < a.ends_at() + age;
+    ask(cx, whom, FIRST_RESULTS, |a| is_newer(a, max_age));
+    let counts =
+        |a: &&PeerAnswer| is_newer(a, max_age) || (a.late && is_newer(a, max_age + RESPONSE_LIMIT));
+    let result = |name: &MemberName| {
+        let last = stored.get(name)?;
+        last.previous
+            .as_deref()
+            .into_iter()
+            .chain([last])
+            .find(counts)
     };
-    // Requests to distant members begin together. Otherwise one could always be open, and no round would be complete.
-    let renews = whom.iter().any(is_due);
-    let was_slow = |a: &PeerAnswer| a.status.is_some() && a.ends_at() > a.asked_at + FIRST_RESULTS;
-    if !ask(cx, whom, FIRST_RESULTS, |a| {
-        usable(a) && !(renews && was_slow(a))
-    }) {
+    let is_missing = |name: &MemberName| address(cx, name).is_some() && result(name).is_none();
+    if whom.iter().any(is_missing) {
         return None;
     }
-    let mut round = received(cx, since);
-    round.answers.retain(|_, answer| usable(answer));
-    Some(round)
+    let answers = stored
+        .keys()
+        .filter_map(|name| Some((name.clone(), result(name)?.clone())));
+    Some(Round {
+        answers: answers.collect(),
+        since,
+    })
 }
 
 /// Queries `whom` repeatedly, at the interval `every`. An open request is not repeated.
@@ -194,29 +205,56 @@ mod tests {
     use super::*;
     use crate::core::rules::fixture::{NOW, leader};
 
-    #[test]
-    fn a_distant_member_is_queried_again_together_with_the_others() {
-        let asked = |c_took_ms: u64| {
-            let mut scene = leader(serde_json::json!({}));
-            scene.seen.dcs.view = Some(scene.view());
-            for (name, ago_ms, took_ms) in [("b", 800, 600), ("c", 100, c_took_ms)] {
-                let received_at = NOW - Duration::from_millis(ago_ms);
-                let answer = PeerAnswer {
-                    asked_at: received_at - Duration::from_millis(took_ms),
-                    received_at,
-                    status: Some(PeerStatus::default()),
-                    ..PeerAnswer::default()
-                };
-                scene.seen.peers.insert(name.into(), answer);
+    /// The share of a minute, in percent, during which a rule has a complete round from members with these response
+    /// times in milliseconds. The first request to the first member was sent `head_start` earlier than the others.
+    fn time_with_a_complete_round(times: [u64; 3], head_start: u64) -> u64 {
+        let at = |ms| NOW + Duration::from_millis(ms);
+        let names = ["b", "c", "d"].map(MemberName::from);
+        let mut scene = leader(serde_json::json!({}));
+        let mut view = scene.view();
+        let member = view.members[&names[0]].clone();
+        view.members.insert(names[2].clone(), member);
+        scene.seen.dcs.view = Some(view);
+        let mut results: Vec<(u64, MemberName, PeerAnswer)> = Vec::new();
+        let (mut busy_until, mut complete) = (0, 0);
+        for ms in (0..60_000).step_by(50) {
+            scene.seen.now = at(ms);
+            for (_, name, answer) in results.extract_if(.., |(due, ..)| *due <= ms) {
+                scene.seen.note_answers([(name, answer)].into(), at(ms));
             }
             let mut cx = Context::new(&scene.seen, &scene.memory, &scene.settings);
-            let (whom, max_age) = (present(&cx), Duration::from_millis(700));
-            assert!(recent(&mut cx, &whom, MonoTime::default(), max_age).is_none());
-            match &cx.actions[..] {
-                [Action::AskPeers { peers, .. }] => peers.len(),
-                other => panic!("{other:?}"),
+            let whom = names.iter().take(if ms < head_start { 1 } else { 3 });
+            let whom = whom.cloned().collect();
+            let round = recent(&mut cx, &whom, NOW, Duration::from_millis(700));
+            complete += u64::from(round.is_some_and(|r| r.is_complete() && r.answers.len() == 3));
+            let ([Action::AskPeers { peers, .. }], true) = (&cx.actions[..], ms >= busy_until)
+            else {
+                continue;
+            };
+            let asked = || names.iter().zip(times).filter(|a| peers.contains_key(a.0));
+            busy_until = ms + asked().map(|(_, took)| took.min(300)).max().unwrap_or(0);
+            for (name, took) in asked() {
+                let result = |open: bool| PeerAnswer {
+                    asked_at: at(ms),
+                    status: (!open).then(PeerStatus::default),
+                    open,
+                    ..PeerAnswer::default()
+                };
+                results.push((busy_until, name.clone(), result(took > 300)));
+                results.extend((took > 300).then(|| (ms + took, name.clone(), result(false))));
             }
-        };
-        assert_eq!([asked(2), asked(600)], [1, 2]);
+        }
+        complete / 12
+    }
+
+    #[test]
+    fn members_that_respond_in_time_complete_a_round_however_slow_they_are() {
+        let times = [50, 350, 600, 1100, 1400, 1800];
+        for (a, b) in times.into_iter().flat_map(|a| times.map(|b| (a, b))) {
+            for (c, head_start) in [(50, 0), (600, 400), (1100, 0), (1800, 900)] {
+                let share = time_with_a_complete_round([a, b, c], head_start);
+                assert!(share >= 30, "{a} {b} {c} {head_start}: {share} %");
+            }
+        }
     }
 }
