@@ -1,8 +1,8 @@
 //! Executes the orders of `decide`, and handles the responses to writes.
 
-use super::super::clock::{MS, T, nanos};
+use super::super::clock::{MS, SEC, T, nanos};
 use super::super::mutation::Mutation;
-use super::super::postgres::{Disk, Step};
+use super::super::postgres::{Disk, Run, Step};
 use super::super::wire::{For, Req};
 use super::super::world::{Ev, ToAgent, World};
 use super::COMMIT_LIMIT;
@@ -125,7 +125,21 @@ impl World {
         self.begin(n, Task::Checkpoint);
         let took = at_least + self.begin_checkpoint(n);
         self.pg_after(n, took, Step::Checkpoint);
-        self.task_after(n, took + MS, Task::Checkpoint, TaskResult::Done);
+        self.await_checkpoint(n, self.nodes[n].pg.life, self.now + took + MS);
+    }
+
+    /// A stop or a crash of PostgreSQL ends the session, and with it the wait.
+    pub fn await_checkpoint(&mut self, n: usize, life: u32, until: T) {
+        let pg = &self.nodes[n].pg;
+        if pg.life != life || pg.run != Run::Running {
+            let closed = TaskResult::Failed("the connection was closed".into());
+            self.task_after(n, MS, Task::Checkpoint, closed);
+        } else if until <= self.now + SEC {
+            let left = until.saturating_sub(self.now);
+            self.task_after(n, left, Task::Checkpoint, TaskResult::Done);
+        } else {
+            self.agent_after(n, SEC, ToAgent::Checkpoint { life, until });
+        }
     }
 
     fn order_prewarm(&mut self, n: usize, at_least: T) {

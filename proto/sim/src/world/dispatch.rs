@@ -136,6 +136,7 @@ impl World {
                 }
             }
             ToAgent::Poolers(order) => self.at_the_consoles(n, &order),
+            ToAgent::Checkpoint { life, until } => self.await_checkpoint(n, life, until),
             ToAgent::Remembered => self.remembered(n),
             ToAgent::Configured => self.configured(n),
             ToAgent::Cut { epoch } => self.cut_done(n, epoch),

@@ -166,6 +166,11 @@ pub enum ToAgent {
         id: u64,
         stage: Stage,
     },
+    /// The agent waits for its `CHECKPOINT`, which ends at this time unless that run of PostgreSQL ends earlier.
+    Checkpoint {
+        life: u32,
+        until: T,
+    },
     Configured,
     Remembered,
     /// An order reaches the poolers' admin consoles.
