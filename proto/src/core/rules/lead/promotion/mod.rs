@@ -160,6 +160,10 @@ fn prepare_sync(cx: &mut Context) -> Option<Reason> {
         cx.write(Task::Sync, txn);
         return Some(preparing("the sync key"));
     }
+    // A write from before the agent's restart may still be in flight, and its condition on the leader's name holds again.
+    if !configure::settle_sync_key(cx) {
+        return Some(preparing("the sync key"));
+    }
     if cx.settings.cluster.is_synchronous() && cx.seen.dcs.watching_since.is_none() {
         // Our own commits do not reach the view while the watch is interrupted.
         return Some(preparing("the sync key"));
@@ -192,13 +196,9 @@ fn change_of_sync_key(cx: &Context, view: &ClusterView) -> Option<Txn> {
             // rewritten if it lists standbys that commits will no longer wait for (guarantee S3).
             let named: BTreeSet<&String> = key.standbys.iter().collect();
             let same = is_ours && named == prepared.standbys.iter().collect();
-            (!same || !cx.sync_key_is_known())
-                .then(|| transactions::write_sync(key, settings, &prepared.standbys, 0))
+            (!same).then(|| transactions::write_sync(key, settings, &prepared.standbys, 0))
         }
-        // A write of `/sync` from before the agent's restart may still be in flight, and its condition on the
-        // leader's name holds again. Rewriting the key unchanged makes that write fail.
-        SyncMode::Quorum if is_ours => (!cx.sync_key_is_known())
-            .then(|| transactions::write_sync(key, settings, &key.standbys, key.quorum)),
+        SyncMode::Quorum if is_ours => None,
         SyncMode::Quorum => {
             // The standby may have caught up while our write is in flight. That write must not arrive after the promotion.
             let unchanged = || {
