@@ -97,7 +97,7 @@ pub(crate) async fn halt(job: &JobCx, stop: &Stop) -> Result<(), JobError> {
         ProcessSet::Alive(pid) => adopt(job, pid).await?,
     }
     if stop.checkpoint_first {
-        job.phase("checkpoint").await;
+        job.enter(Phase::Checkpoint).await;
         let done = job
             .cancel
             .run_until_cancelled(checkpoint(&job.shared, stop.timeout))

@@ -9,7 +9,7 @@ use super::postgres::Run;
 use super::world::{ToAgent, World};
 use crate::trace::Tag;
 use proto::core::seen::{
-    ControlState, DataDir, Failure, Finished, Job, JobEnd, RunningJob, StopMode, Upstream,
+    ControlState, DataDir, Failure, Finished, Job, JobEnd, Phase, RunningJob, StopMode, Upstream,
 };
 use proto::ids::JobId;
 use proto::wal::{Lsn, Timeline};
@@ -180,6 +180,9 @@ impl World {
         let runs = self.nodes[n].pg.is_open();
         let until = match stage {
             Stage::Begin if runs && self.conditions.checkpoint > 0 => {
+                if let Some(job) = self.agent(n).o.job.as_mut() {
+                    job.phase = Phase::Checkpoint;
+                }
                 self.now + self.begin_checkpoint(n).min(limit)
             }
             Stage::Checkpoint(until) => until,
@@ -341,7 +344,7 @@ impl World {
         self.nodes[n].pg.target = course;
         self.applied(n, conf);
         if let Some(job) = self.agent(n).o.job.as_mut() {
-            job.phase = proto::core::seen::Phase::Starting;
+            job.phase = Phase::Starting;
         }
         let limit = self.now + nanos(timeout);
         if let Some(run) = self.agent(n).job.as_mut() {

@@ -301,3 +301,17 @@ fn a_restart_during_a_recovery_does_not_double_the_start_timeout() {
     .faults;
     always(plan, |run| run.pause < 9 * SEC);
 }
+
+#[test]
+fn the_checkpoint_of_a_restarting_standby_does_not_delay_the_election() {
+    for sync in ["off", "on"] {
+        let faults = [
+            (PowerLoss, 0, 0, 200_000),
+            (Restart, 1, 200, 1),
+            (Restart, 2, 200, 1),
+        ];
+        let mut plan = Plan::written(Shape::of(&DEFAULTS, 3, sync), &faults);
+        plan.conditions.checkpoint = 120 * SEC;
+        always(plan, |run| run.pause < 60 * SEC);
+    }
+}

@@ -22,7 +22,8 @@ use crate::core::judge::old_store::{Elsewhere, lives_elsewhere};
 use crate::core::judge::tenure::{Lock, Unknown};
 use crate::core::reason::Reason;
 use crate::core::seen::{
-    DataDir, Job, Memory, Observation, Process, RunningJob, Sql, StopReason, SyncMemory, Upstream,
+    DataDir, Job, Memory, Observation, Phase, Process, RunningJob, Sql, StopReason, SyncMemory,
+    Upstream,
 };
 use crate::dcs::PgRole;
 use std::borrow::Cow;
@@ -252,6 +253,10 @@ fn during_job(cx: &mut Context) -> Reason {
         Job::CopySlots { leader, .. } if !follows(cx, leader) => {
             Some("its source is no longer the leader")
         }
+        // The checkpoint before the stop can take minutes. The worst case is a restart that must be requested again.
+        Job::Restart { .. } | Job::Follow { .. } if delays_the_election(cx, job) => {
+            Some("a new leader must be elected first")
+        }
         // The partial data directory is moved aside, so that this member can clone the existing cluster.
         Job::Bootstrap if empty::made_by_another(cx) => {
             Some("another member initialized the cluster meanwhile")
@@ -281,6 +286,15 @@ fn leader_changes(cx: &mut Context, running: &RunningJob) -> Option<Reason> {
         Job::StartStandby { .. } => rejoin::start_needs_another_source(cx, running.started),
         _ => None,
     }
+}
+
+/// Guarantee L11: whether the job has yet to stop a standby that could take the free lock at once.
+fn delays_the_election(cx: &Context, running: &RunningJob) -> bool {
+    cx.lock == Lock::Free
+        && (!cx.paused() || cx.is_named())
+        && !cx.settings.tags.nofailover()
+        && running.phase == Phase::Checkpoint
+        && cx.sample().is_some_and(|sample| sample.in_recovery)
 }
 
 /// Whether `source` is the current leader, as far as we know.

@@ -215,6 +215,11 @@ fn restarted(cx: &mut Context, finished: &Finished, request: Option<u64>) {
             cx.callback("on_restart", role);
             RequestOutcome::Done
         }
+        JobEnd::Cancelled if cx.sample().is_some_and(|sample| sample.in_recovery) => {
+            RequestOutcome::Failed(String::from(
+                "the restart was cancelled, and PostgreSQL keeps running",
+            ))
+        }
         JobEnd::Cancelled => RequestOutcome::Failed(String::from("postgres is still starting")),
         // PostgreSQL may still come up, but the requested timeout has passed.
         JobEnd::StillStarting => RequestOutcome::Failed(String::from("restart failed")),

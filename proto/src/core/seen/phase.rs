@@ -9,6 +9,8 @@ use std::fmt;
 pub enum Phase {
     /// PostgreSQL starts.
     Starting,
+    /// The checkpoint before a stop runs, while PostgreSQL still serves clients.
+    Checkpoint,
     /// The postmaster was signalled to stop.
     Stopping,
     /// The stop took too long, and has become an immediate one.
@@ -37,6 +39,7 @@ impl fmt::Display for Phase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Starting => "starting",
+            Self::Checkpoint => "checkpoint",
             Self::Stopping => "stopping",
             Self::StoppingImmediately => "stopping immediately",
             Self::Fencing => "fencing",
@@ -51,6 +54,7 @@ impl From<&str> for Phase {
     fn from(text: &str) -> Self {
         match (text, text.strip_prefix("promoting, ")) {
             ("starting", _) => Self::Starting,
+            ("checkpoint", _) => Self::Checkpoint,
             ("stopping", _) => Self::Stopping,
             ("stopping immediately", _) => Self::StoppingImmediately,
             ("fencing", _) => Self::Fencing,
@@ -82,6 +86,7 @@ mod tests {
     fn journals_keep_the_texts_of_released_versions() {
         for (text, phase) in [
             ("starting", Phase::Starting),
+            ("checkpoint", Phase::Checkpoint),
             ("stopping", Phase::Stopping),
             ("stopping immediately", Phase::StoppingImmediately),
             ("fencing", Phase::Fencing),

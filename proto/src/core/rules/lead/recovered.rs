@@ -31,7 +31,8 @@ pub fn unready_while_recovering(cx: &mut Context) {
             Job::StartPrimary { .. } => true,
             // Clients are served during the checkpoint and the operator's script.
             Job::Restart { .. } => {
-                primary && !(matches!(running.phase, Phase::Step(_)) && cx.alive())
+                primary
+                    && !(matches!(running.phase, Phase::Checkpoint | Phase::Step(_)) && cx.alive())
             }
             _ => false,
         },
