@@ -315,3 +315,11 @@ fn the_checkpoint_of_a_restarting_standby_does_not_delay_the_election() {
         always(plan, |run| run.pause < 60 * SEC);
     }
 }
+
+/// A primary loses etcd before it updates `/sync`, and is promoted again while the standby with its commits is down.
+#[test]
+fn a_lower_quorum_does_not_rely_on_a_superseded_leader() {
+    let plan = Plan::of_seed(1_799_642_298_568_116);
+    assert!(plan.shape.sync == "quorum" && plan.faults.iter().any(|f| f.kind == EtcdDown));
+    assert_eq!(run(&plan, &mut Nursery::default(), false).failed, None);
+}

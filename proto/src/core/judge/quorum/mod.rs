@@ -396,5 +396,12 @@ pub fn without_diverged(view: &ClusterView, me: &MemberName) -> Option<(Vec<Stri
     (!diverged.is_empty()).then(|| (voters.into_iter().collect(), quorum))
 }
 
+/// Whether the leader in `/sync` was promoted last, and so has every acknowledged commit. A later primary may have
+/// acknowledged commits and lost etcd before it updated the key.
+pub fn names_last_primary(view: &ClusterView) -> bool {
+    let promoted = view.last_promotion().and_then(|(_, by)| by);
+    (view.sync.leader.as_ref().zip(promoted)).is_some_and(|(leader, by)| leader.same_standby(by))
+}
+
 #[cfg(test)]
 mod tests;

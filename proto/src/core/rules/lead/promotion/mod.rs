@@ -207,6 +207,11 @@ fn change_of_sync_key(cx: &Context, view: &ClusterView) -> Option<Txn> {
             };
             let (voters, quorum) =
                 quorum::without_diverged(view, &settings.me).or_else(unchanged)?;
+            // Guarantee S3: with a lower quorum, the key's leader could win without the removed voters. We start alone
+            // instead, as in mode `on`. The worst case: no other member can be elected until it has caught up with us.
+            if quorum < key.quorum && !quorum::names_last_primary(view) {
+                return Some(transactions::write_sync(key, settings, &[], 0));
+            }
             Some(transactions::narrow_sync(key, settings, &voters, quorum))
         }
     }
