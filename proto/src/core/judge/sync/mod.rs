@@ -345,7 +345,8 @@ pub struct PrePromotion {
 /// The new primary starts without synchronous standbys. In strict mode it waits for the previous ones.
 pub fn pre_promotion(view: &ClusterView, me: &MemberName, strict: bool) -> PrePromotion {
     let mut standbys = Names::new();
-    if strict {
+    // Guarantee S3: a key from quorum mode lists members that may lack commits.
+    if strict && view.sync.quorum == 0 {
         standbys = key_names(view);
         standbys.extend(view.sync.leader.as_ref().map(|l| spelled(view, l.as_str())));
         standbys.retain(|name| !me.same_standby(name) && !may_have_diverged(view, me, name));

@@ -373,6 +373,9 @@ fn a_new_primary_waits_for_the_previous_standbys_only_in_strict_mode() {
     let strict = pre_promotion(&w.view, &me, true);
     assert_eq!(strict.standbys, ["b", "p"]);
     assert_eq!(strict.names, "2 (b,p)");
+    // A voter of quorum mode may lack commits, and would need no votes once it is listed.
+    w.key(&["a", "b"], 1);
+    assert!(pre_promotion(&w.view, &me, true).standbys.is_empty());
     w.view.sync = SyncRecord::default();
     assert_eq!(pre_promotion(&w.view, &me, true).names, STRICT_PLACEHOLDER);
 }
