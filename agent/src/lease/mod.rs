@@ -190,10 +190,14 @@ impl Etcd {
             keeper,
             ..
         } = &*self.inner;
-        let session = keeper.session_id();
+        let (session, sent_after) = (keeper.session_id(), view.replacements());
         let outcome = client.commit_in(txn, session, limit).await;
         match &outcome {
-            TxnOutcome::Committed(revision) => view.own(txn, session, *revision),
+            TxnOutcome::Committed(revision) => {
+                if !view.own(txn, session, *revision, sent_after) {
+                    return TxnOutcome::Unknown(String::from("etcd was replaced meanwhile"));
+                }
+            }
             TxnOutcome::LeaseGone => keeper.nudge(),
             TxnOutcome::Refused | TxnOutcome::Unknown(_) => {}
         }

@@ -106,6 +106,7 @@ impl<'a> RecordLoop<'a> {
     /// Sends a check or renewal of the lease record to etcd. Returns the pause before the next step.
     async fn request(&mut self, request: &Request) -> Duration {
         let mut changes = self.tools.shared.changes();
+        let sent_after = self.tools.view.replacements();
         let sent = tokio::select! {
             sent = self.send(request) => sent,
             // The lease is no longer wanted, so abandon the request. As after a timeout, the next
@@ -126,7 +127,9 @@ impl<'a> RecordLoop<'a> {
             None => {}
         }
         if let (Reply::Committed(revision), Some(_)) = (reply, &request.written) {
-            self.tools.view.own(&request.txn, request.session, revision);
+            self.tools
+                .view
+                .own(&request.txn, request.session, revision, sent_after);
         }
         pause.length(self.tools.endpoints.pause())
     }

@@ -117,11 +117,25 @@ impl View {
     }
 
     /// Applies this agent's own commit without waiting for the watch to deliver it ([`proto::dcs::Watched::own`]).
-    pub(crate) fn own(&self, txn: &Txn, session: LeaseId, revision: Revision) {
+    /// `sent_after` is [`Self::replacements`] from before the request. Returns `false` if etcd was replaced since.
+    pub(crate) fn own(
+        &self,
+        txn: &Txn,
+        session: LeaseId,
+        revision: Revision,
+        sent_after: u64,
+    ) -> bool {
         let mut watch = self.lock();
-        if watch.keys.own(txn, session, revision) {
+        let is_same_etcd = watch.keys.replacements() == sent_after;
+        if is_same_etcd && watch.keys.own(txn, session, revision) {
             self.announce(&watch);
         }
+        is_same_etcd
+    }
+
+    /// See [`proto::dcs::Watched::replacements`].
+    pub(crate) fn replacements(&self) -> u64 {
+        self.lock().keys.replacements()
     }
 
     /// The watch was interrupted. The first call sends [`EtcdEvent::Gap`].

@@ -96,6 +96,8 @@ pub enum For {
 pub struct Sent {
     what: For,
     at: MonoTime,
+    /// How often the member had seen etcd replaced by then.
+    replacements: u64,
 }
 
 impl Sent {
@@ -117,7 +119,13 @@ impl World {
         self.requests += 1;
         let (id, at) = (self.requests, self.local(n));
         self.send(n, id, req);
-        self.wait_for(n, id, limit, Sent { what, at });
+        let replacements = self.agent(n).watched.keys.replacements();
+        let sent = Sent {
+            what,
+            at,
+            replacements,
+        };
+        self.wait_for(n, id, limit, sent);
     }
 
     fn wait_for(&mut self, n: usize, id: u64, limit: T, sent: Sent) {
@@ -329,7 +337,13 @@ impl World {
         {
             return self.wait_for(n, id, nanos(more), sent);
         }
-        let rep = rep.filter(|r| !matches!(r, Rep::Stranger | Rep::NoSpace));
+        let is_replaced = sent.replacements != self.agent(n).watched.keys.replacements();
+        let rep = rep.filter(|rep| match rep {
+            Rep::Txn(TxnOutcome::Committed(_)) | Rep::Extended(TxnOutcome::Committed(_), ..) => {
+                !is_replaced
+            }
+            rep => !matches!(rep, Rep::Stranger | Rep::NoSpace),
+        });
         let now = self.local(n);
         let agent = self.agent(n);
         let patience = match sent.of_keeper() {

@@ -18,12 +18,14 @@ pub struct Watched {
     upto: Revision,
     live: bool,
     own: VecDeque<(Txn, LeaseId, Revision)>,
+    replacements: u64,
 }
 
 impl Watched {
     /// Replaces the snapshot with a full read. `same_world` is false if etcd was replaced or restored; our earlier
     /// commits are then discarded (S23).
     pub fn list(&mut self, snapshot: Snapshot, same_world: bool) {
+        self.replacements += u64::from(!same_world && self.upto != Revision::default());
         self.upto = snapshot.revision;
         self.snapshot = snapshot;
         if !same_world {
@@ -36,6 +38,20 @@ impl Watched {
             self.snapshot.apply_own(txn, *session, *revision);
         }
         self.live = true;
+    }
+
+    /// Forgets the keys, because another etcd has replaced ours.
+    pub fn forget(&mut self) {
+        *self = Self {
+            replacements: self.replacements + 1,
+            ..Self::default()
+        };
+    }
+
+    /// How often etcd was replaced or restored. If this changes while a transaction is in flight, its result may be from
+    /// the previous etcd, and must not be passed to [`Self::own`].
+    pub fn replacements(&self) -> u64 {
+        self.replacements
     }
 
     /// Applies a put event. Returns `false` if the snapshot already has this entry.
@@ -62,6 +78,9 @@ impl Watched {
     /// snapshot has changed. Does nothing if the watch has already passed that revision, because
     /// later changes could be undone.
     pub fn own(&mut self, txn: &Txn, session: LeaseId, revision: Revision) -> bool {
+        if txn.then.is_empty() {
+            return false;
+        }
         if self.own.len() == OWN_COMMITS_MAX {
             self.own.pop_front();
         }
@@ -140,6 +159,19 @@ mod tests {
         assert!(watched.snapshot().entries.is_empty());
         watched.list(world(4), false);
         assert!(watched.snapshot().entries.is_empty());
+    }
+
+    #[test]
+    fn each_replacement_of_etcd_is_counted_once() {
+        let mut watched = Watched::default();
+        watched.list(world(4), false);
+        watched.list(world(5), true);
+        assert_eq!(watched.replacements(), 0);
+        watched.list(world(2), false);
+        assert_eq!(watched.replacements(), 1);
+        watched.forget();
+        watched.list(world(1), false);
+        assert_eq!(watched.replacements(), 2);
     }
 
     /// The response to a write may arrive after the watch has reported the key's deletion. Applying it would leave the

@@ -159,7 +159,7 @@ impl Watch {
         self.other = alone.then_some((is, since));
         let replaced = majority(false) || (alone && now.since(since) >= REPLACED_AFTER);
         if replaced {
-            self.keys = Watched::default();
+            self.keys.forget();
         }
         replaced
     }

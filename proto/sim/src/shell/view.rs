@@ -115,7 +115,7 @@ impl World {
     pub fn fold_own(&mut self, n: usize, txn: &Txn, session: LeaseId, revision: Revision) {
         let now = self.local(n);
         let Self { nodes, reader, .. } = self;
-        let Some(agent) = nodes[n].agent.as_mut().filter(|_| !txn.then.is_empty()) else {
+        let Some(agent) = nodes[n].agent.as_mut() else {
             return;
         };
         if !agent.watched.keys.own(txn, session, revision) {
