@@ -23,7 +23,7 @@ pub fn expired<'a>(cx: &mut Context<'a>) -> Option<(&'a FailoverRecord, String)>
         .as_ref()
         .filter(|request| request.scheduled_at.is_none())?;
     let age = now.since(cx.memory.leader_request.seen_since(request.modified, now));
-    let unseen = now.since(read_at);
+    let unseen = unseen(cx, request, now.since(read_at));
     let prepared =
         request.is_switchover() && cx.memory.awaits_switchover() && cx.seen.job.is_none();
     let why = match cx.lock {
@@ -34,10 +34,14 @@ pub fn expired<'a>(cx: &mut Context<'a>) -> Option<(&'a FailoverRecord, String)>
         Lock::Mine(_) if prepared && cx.seen.requests.shutdown => {
             String::from("the leader's agent is shutting down")
         }
+        // A failover may be the operator's way out while PostgreSQL is down (guarantee L15).
         Lock::Mine(_) | Lock::Inherited
-            if unseen >= UNSEEN_LIMIT && cx.open_sample().is_some() && !cx.is_stopping() =>
+            if unseen.is_some() && (cx.open_sample().is_some() || request.is_switchover()) =>
         {
-            format!("the leader could not reach etcd for {} s", unseen.as_secs())
+            format!(
+                "the leader could not reach etcd for {} s",
+                unseen?.as_secs()
+            )
         }
         Lock::Free
             if age.min(now.since(cx.memory.race.free_since()?))
@@ -48,4 +52,16 @@ pub fn expired<'a>(cx: &mut Context<'a>) -> Option<(&'a FailoverRecord, String)>
         _ => return None,
     };
     Some((request, format!("the request has expired, because {why}")))
+}
+
+/// For how long we lacked etcd before we found this request, if that was too long and we have not begun to serve it.
+/// `gap` is the time since the previous decision with etcd.
+fn unseen(cx: &mut Context, request: &FailoverRecord, gap: Duration) -> Option<Duration> {
+    let is_served = cx.is_stopping() || (cx.stopped_to_hand_over() && !cx.alive());
+    let unseen = &mut cx.memory.leader_request.unseen;
+    if gap >= UNSEEN_LIMIT {
+        *unseen = Some((request.modified, gap));
+    }
+    unseen.take_if(|(revision, _)| *revision != request.modified || is_served);
+    unseen.map(|(_, gap)| gap)
 }

@@ -4,6 +4,7 @@ use crate::ids::{MemberName, Revision};
 use crate::time::MonoTime;
 use crate::wal::{Lsn, Timeline};
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 /// A planned hand-over under way.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,6 +56,9 @@ pub struct LeaderRequest {
     /// When we last knew the current value of `/failover`.
     #[serde(rename = "request_read_at")]
     pub read_at: Option<MonoTime>,
+    /// The revision of a request that this leader has found after a long time without etcd, and that time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unseen: Option<(Revision, Duration)>,
 }
 
 impl LeaderRequest {
