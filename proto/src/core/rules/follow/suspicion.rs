@@ -15,8 +15,9 @@ use crate::core::judge::cut_offs;
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
 use crate::core::rules::steps::{doubt::Signs, peers};
-use crate::core::seen::{Host, SqlSample, Suspicion, Task};
-use crate::dcs::RecordEntry;
+use crate::core::seen::{Host, SqlSample, Suspicion, Task, TaskResult};
+use crate::dcs::txn::TxnOutcome;
+use crate::dcs::{Compare, Key, RecordEntry, Txn};
 use crate::ids::MemberName;
 use crate::time::MonoTime;
 use std::time::Duration;
@@ -43,6 +44,7 @@ pub fn suspect(
     }
     let since = cx.memory.suspicion.begin(now);
     cx.probe(Duration::from_millis(100));
+    let is_overdue = has_missed_a_renewal(cx, entry, since);
     let streams = (sample.receiver.as_ref()).is_some_and(|r| r.status == "streaming");
     let due = alive.max(seen - cut_offs::CHALLENGE_DELAY)
         + cut_offs::silence_limit(entry.record.l_ms, &cx.settings.cluster);
@@ -51,7 +53,10 @@ pub fn suspect(
     };
     let how = match answer.host {
         Host::Refuses if !streams => "its machine refuses connections",
-        Host::Silent if answer.status.is_none() && answer.asked_at >= due => "it does not respond",
+        Host::Silent if answer.status.is_none() && answer.asked_at >= due => match is_overdue {
+            true => "it does not respond",
+            false => return ask_at(cx, leader, answer.asked_at + peers::FIRST_RESULTS),
+        },
         Host::Silent if answer.status.is_none() => {
             // Send another request before `due` only if it can finish in time. It must not delay
             // the request at `due`, which decides whether we disconnect.
@@ -77,6 +82,20 @@ pub fn suspect(
         silent: now.since(alive),
         how: how.into(),
     })
+}
+
+/// Whether `/record` is unchanged although etcd works. An outage of etcd stops the renewals, too, and a cut-off could
+/// not be withdrawn during it. A challenge is such evidence; without one, a transaction that only compares provides it.
+fn has_missed_a_renewal(cx: &mut Context, entry: &RecordEntry, since: MonoTime) -> bool {
+    let compared = cx.outcome(Task::Challenge).is_some_and(|outcome| {
+        outcome.at > since && matches!(outcome.result, TaskResult::Txn(TxnOutcome::Committed(_)))
+    });
+    if entry.record.challenger.is_some() || compared {
+        return true;
+    }
+    let unchanged = Compare::Unchanged(Key::Record, entry.modified);
+    cx.write(Task::Challenge, Txn::when(vec![unchanged], Vec::new()));
+    false
 }
 
 fn ask_at(cx: &mut Context, leader: &MemberName, at: MonoTime) -> Option<Reason> {
