@@ -58,12 +58,12 @@ pub fn consider(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -> Op
     }
     let votes = may_vote(view, &cx.settings.me, cx.seen.postgres.wal_epoch)
         && !sample.closed
-// Guarantee S23: only the leader race asks the other members whether etcd was restored.
-&& !cx.memory.etcd.unproved
+        // Guarantee S23: only the leader race asks the other members whether etcd was restored.
+        && !cx.memory.etcd.unproved
         && sample.timeline.is_some_and(|mine| of_a_leader(view, mine));
     // Until its first renewal, a leader that has switched from `/leader` may not know that it can be cut off.
-    let is_first = entry.record.seq == 0
-        && Duration::from_millis(entry.record.wait_ms()) >= cx.settings.cluster.timing.ttl();
+    // The switch leaves that key without an etcd lease.
+    let is_first = entry.record.seq == 0 && view.leader.as_ref().is_none_or(|key| key.lease.0 == 0);
     if entry.record.state != RecordState::Held || !votes || is_first {
         return None;
     }

@@ -1,6 +1,6 @@
 //! The conditions that forbid this member to take the lock. Each returns the reason if it applies.
 
-use crate::core::judge::{election::Verdict, failsafe};
+use crate::core::judge::{election::Verdict, failsafe, protocol};
 use crate::core::reason::{Cause, Reason};
 use crate::core::rules::context::Context;
 use crate::core::rules::steps::{epochs, outdated};
@@ -197,5 +197,24 @@ pub fn lease_may_be_longer(cx: &mut Context) -> Option<Reason> {
     cx.wake(until);
     Some(not_allowed(
         "/record may be from a backup: waiting for ttl, until the last leader's lease is over",
+    ))
+}
+
+/// Guarantee S2x: a primary has no deadline in pause. After it, the primary's agent gets the takeover wait to renew its
+/// lease or to stop, even if its standbys have disconnected or `/record` is missing. The worst case: a leader that is
+/// lost just then is replaced that much later.
+pub fn pause_just_ended(cx: &mut Context) -> Option<Reason> {
+    let (view, native) = (cx.view()?, &cx.settings.cluster.native);
+    let may_run = match view.record.as_ref().map(|entry| &entry.record) {
+        Some(record) => record.state == RecordState::Held && record.owner != cx.settings.me,
+        None => native.record_lease && protocol::all_ours(view),
+    };
+    let until = cx.memory.paused_at? + Duration::from_millis(native.wait_ms);
+    if !may_run || cx.seen.now >= until {
+        return None;
+    }
+    cx.wake(until);
+    Some(not_allowed(
+        "the pause has just ended: waiting for the last leader to renew its lease or to stop",
     ))
 }

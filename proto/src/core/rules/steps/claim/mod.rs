@@ -39,7 +39,7 @@ pub fn admit(cx: &mut Context, Excluded(why): Excluded) -> Result<Admitted, Reas
     }
     let needs_no_wait = cx.paused() || why == Exclusion::Operator;
     // Each condition, and whether this claim is exempt from it.
-    let table: [(Bar, bool); 9] = [
+    let table: [(Bar, bool); 10] = [
         (bars::failed_lately, false),
         (bars::tagged, false),
         (bars::locked_out, false),
@@ -51,6 +51,7 @@ pub fn admit(cx: &mut Context, Excluded(why): Excluded) -> Result<Admitted, Reas
         (bars::unknown_cluster, cx.paused()),
         (bars::lock_deleted, needs_no_wait),
         (bars::lease_may_be_longer, needs_no_wait),
+        (bars::pause_just_ended, needs_no_wait),
         (bars::not_in_failsafe, why == Exclusion::Operator),
     ];
     let mut applicable = table.into_iter().filter(|(_, exempt)| !exempt);

@@ -10,9 +10,9 @@ use crate::core::judge::standby_names::parse_names;
 use crate::core::judge::tenure::Tenure;
 use crate::core::rules::context::Context;
 use crate::core::rules::steps::peers::{self, Whom};
-use crate::core::seen::{Host, PeerAnswer, Task, TaskResult};
+use crate::core::seen::{HeldRecord, Host, PeerAnswer, Task, TaskResult};
 use crate::dcs::ClusterView;
-use crate::ids::MemberName;
+use crate::ids::{Epoch, MemberName, Revision};
 use crate::time::MonoTime;
 use std::time::Duration;
 
@@ -24,12 +24,7 @@ pub(super) fn may_be_replaced(cx: &mut Context, tenure: &Tenure) -> bool {
     else {
         return false;
     };
-    // A renewal with a shorter lease may have been committed without a response.
-    let length = cx
-        .memory
-        .stalls
-        .lease_wanted
-        .map_or(held.length, |wanted| wanted.min(held.length));
+    let (extended, length) = last_extension(cx, tenure, &held);
     let limit = cut_offs::silence_limit(
         u64::try_from(length.as_millis()).unwrap_or(u64::MAX),
         config,
@@ -46,7 +41,7 @@ pub(super) fn may_be_replaced(cx: &mut Context, tenure: &Tenure) -> bool {
     let contact = cx
         .memory
         .fencing
-        .had_contact(granted.unwrap_or_default().max(tenure.sent_at));
+        .had_contact(granted.unwrap_or_default().max(extended));
     if cut_offs::not_applicable(view, cx.settings).is_some() {
         return false;
     }
@@ -65,7 +60,7 @@ pub(super) fn may_be_replaced(cx: &mut Context, tenure: &Tenure) -> bool {
         return false;
     }
     let (voters, needed) = voters(cx, view);
-    let reached = last_reached(cx, tenure, &voters, needed);
+    let reached = last_reached(cx, tenure.epoch, extended, &voters, needed);
     let due = cx.memory.fencing.had_contact(reached) + limit;
     cx.unchallenged_until = Some(due - unnoticed);
     cx.wake_in(peers::FIRST_RESULTS);
@@ -80,16 +75,37 @@ pub(super) fn may_be_replaced(cx: &mut Context, tenure: &Tenure) -> bool {
     peers::once(cx, &voters, due).is_some() && !cx.memory.stalls.has_just_ended(now)
 }
 
-/// The last time at which fewer than `needed` of the voters were out of reach.
-fn last_reached(cx: &Context, tenure: &Tenure, voters: &Whom, needed: usize) -> MonoTime {
+/// When the lease was last extended, and the length by which the standbys wait.
+fn last_extension(cx: &Context, tenure: &Tenure, held: &HeldRecord) -> (MonoTime, Duration) {
+    let stored = cx.remembered().and_then(|known| known.record.as_ref());
+    if let (Some(record), Some(armed)) = (stored, cx.seen.guardian.armed)
+        && held.modified == Revision::default()
+    {
+        // An agent that has started without etcd assumes a short lease, which would make a grown one look recent.
+        let length = Duration::from_millis(record.l_ms);
+        return (armed.deadline - length, length);
+    }
+    // A renewal with a shorter lease may have been committed without a response.
+    let wanted = cx.memory.stalls.lease_wanted.unwrap_or(held.length);
+    (tenure.sent_at, wanted.min(held.length))
+}
+
+/// The last time at which fewer than `needed` of the voters were out of reach; at least `since`.
+fn last_reached(
+    cx: &Context,
+    epoch: Epoch,
+    since: MonoTime,
+    voters: &Whom,
+    needed: usize,
+) -> MonoTime {
     let is_ours = |answer: &&PeerAnswer| match &answer.status {
-        Some(status) => status.epoch <= tenure.epoch,
+        Some(status) => status.epoch <= epoch,
         None => answer.host != Host::Silent,
     };
     let reached = |name| {
-        peers::received_from(cx, name, tenure.sent_at)
+        peers::received_from(cx, name, since)
             .filter(is_ours)
-            .map_or(tenure.sent_at, |answer| answer.asked_at)
+            .map_or(since, |answer| answer.asked_at)
     };
     let mut times: Vec<MonoTime> = voters.iter().map(reached).collect();
     times.sort_unstable();
