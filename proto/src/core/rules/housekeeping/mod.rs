@@ -55,11 +55,15 @@ fn remove_abandoned_leader_key(cx: &mut Context) {
     else {
         return;
     };
+    // The disk forgets the lost lease when it has ended, and the leader's traces expire with its member key.
+    let watched = cx.memory.etcd.missing_since.max(cx.seen.dcs.watching_since);
+    let after_ttl = watched.map(|since| since + cx.settings.cluster.timing.ttl());
+    let end = outdated::lost_lease_ends(cx).or(after_ttl);
     if let Some(leader) = &view.leader
         && leader.lease.0 == 0
         && view.member(&leader.name).is_none()
         && !cx.paused()
-        && outdated::lost_lease_ends(cx).is_some_and(|end| cx.seen.now >= end)
+        && end.is_some_and(|end| cx.seen.now >= end)
     {
         let when = vec![
             Compare::Unchanged(Key::Leader, leader.modified),
