@@ -149,6 +149,10 @@ impl World {
     }
 
     pub fn delete(&mut self, key: Key) {
+        // The members then cannot detect the restore (`docs/explanation/guarantees.md`).
+        if key == Key::Record && self.has_restored_record() {
+            self.past_is_forgotten();
+        }
         self.write_by_hand(Op::Delete(key));
         self.key_taken();
     }

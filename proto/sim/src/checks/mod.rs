@@ -135,7 +135,8 @@ impl World {
         let restarted =
             self.checks.by_hand.contains_key(&n) && self.checks.pause_end_unread.contains_key(&n);
         let agent = self.nodes[n].agent.as_ref();
-        let unaware = !self.config.pause
+        // The next pause may begin before the successor's promotion has ended.
+        let unaware = (!self.config.pause || self.checks.pause_end_unread.contains_key(&n))
             && agent.is_some_and(|a| a.s.cluster.pause || (restarted && a.o.dcs.view.is_none()));
         // If `/leader` is the lock, no member waits: as with Patroni, the key may have expired during the pause.
         let native = self

@@ -4,7 +4,7 @@ use super::super::etcd::Store;
 use super::super::world::World;
 use crate::clock::SEC;
 use crate::network::{ETCD, Plane};
-use proto::dcs::RecordState;
+use proto::dcs::{LeaseRecord, RecordState};
 
 impl World {
     /// etcd is about to be restored. Members notice that by comparing it with the state that they last saw, so the
@@ -30,7 +30,10 @@ impl World {
                     (known.record.as_ref().map(|r| r.epoch), known.sync.modified) == last
                 })
         };
-        self.checks.informed = (0..self.nodes.len()).filter(stored).collect();
+        // If etcd still has the state of an earlier restore, the last state is the one before that.
+        if !self.has_restored_record() {
+            self.checks.informed = (0..self.nodes.len()).filter(stored).collect();
+        }
         let lease = |store: &Store| Some(self.reader.record(store.get("record")?)?.l_ms);
         let (restored, actual) = (lease(snapshot), lease(&self.store));
         let is_unaware = |n: &usize| {
@@ -41,6 +44,12 @@ impl World {
         self.checks.unaware_of_lease = (0..self.nodes.len()).filter(is_unaware).collect();
         self.checks.restored = true;
         self.checks.restored_after = self.checks.highest_epoch;
+    }
+
+    /// Whether `/record` is from a snapshot, and older than the last leadership.
+    pub fn has_restored_record(&self) -> bool {
+        let is_older = |record: LeaseRecord| record.epoch.0 < self.checks.highest_epoch;
+        self.checks.restored && self.record().is_some_and(is_older)
     }
 
     pub(super) fn remembers_an_epoch(&self, n: usize) -> bool {

@@ -49,12 +49,14 @@ pub(super) fn run(world: &mut World, plan: &Plan) {
     let reaches = |leader: usize| {
         world.net.both(Plane::Agent, leader, n) && world.net.both(Plane::Etcd, leader, ETCD)
     };
-    if !world.is_fit(n)
-        || !world.lock_holder().is_none_or(reaches)
-        || world.nodes[n].cut_after_write > 0
-    {
+    if !world.is_fit(n) || !world.lock_holder().is_none_or(reaches) {
         return;
     }
+    // Such a fault would begin only after the advice, on the member that takes the lock.
+    world
+        .nodes
+        .iter_mut()
+        .for_each(|node| node.cut_after_write = 0);
     if !is_complete {
         world
             .commits

@@ -191,7 +191,9 @@ impl World {
         if let Some(agent) = self.nodes[n].agent.take() {
             self.nodes[n].inc += 1;
             self.end_heartbeats(n);
-            if (self.config.pause || agent.s.cluster.pause) && self.nodes[n].pg.writable() {
+            let node = &self.nodes[n];
+            let recovers = node.pg.run == super::postgres::Run::Starting && !node.disk.signal;
+            if (self.config.pause || agent.s.cluster.pause) && (node.pg.writable() || recovers) {
                 self.checks.left_alone.insert(n);
             }
         }
