@@ -280,6 +280,13 @@ pub const EPOCH: &str = "garden-epoch";
 
 /// The header of `GET /patroni` with which a member reports that it remembers a later state than etcd shows.
 pub const ETCD_OUTDATED: &str = "garden-etcd-outdated";
+
+/// The header of `GET /patroni` with which a member reports that it reaches etcd.
+pub const ETCD_REACHED: &str = "garden-etcd-reached";
+
+/// The header of `GET /patroni` with which a member reports that a promotion by hand has created its timeline.
+pub const BY_HAND: &str = "garden-promoted-by-hand";
+
 /// The header with which `GET /patroni` asks for [`Position::Fresh`].
 pub const FRESH_POSITION: &str = "garden-fresh-position";
 
@@ -393,6 +400,8 @@ pub(crate) fn parse_status(response: &HttpResponse) -> PeerStatus {
             .unwrap_or_default(),
         epoch: number(EPOCH).map(Epoch).unwrap_or_default(),
         etcd_outdated: number(ETCD_OUTDATED).is_some(),
+        reaches_etcd: number(ETCD_REACHED).is_some(),
+        by_hand: number(BY_HAND).is_some(),
         lease_left: number(LEASE_LEFT).map(Duration::from_millis),
         ..peer_status(&doc)
     }
@@ -448,6 +457,8 @@ pub fn peer_status(doc: &Map<String, Value>) -> PeerStatus {
         age: Duration::ZERO,
         epoch: Epoch::default(),
         etcd_outdated: false,
+        reaches_etcd: false,
+        by_hand: false,
         backlog: standby - position("replayed_location"),
         lease_left: None,
     }

@@ -75,6 +75,8 @@ impl Member {
             guardian_unfit: !o.guardian.fit,
             epoch: standing.epoch,
             etcd_outdated: standing.etcd_outdated,
+            reaches_etcd: o.dcs.confirmed,
+            by_hand: standing.by_hand,
             requests: o.requests.clone(),
             preparation: self.memory.preparation.clone(),
             replay,

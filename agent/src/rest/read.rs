@@ -7,7 +7,7 @@ use super::extract::{Now, Parameters};
 use super::shared::Shared;
 use crate::clock;
 use crate::lease::peers::{
-    EPOCH, ETCD_OUTDATED, FRESH_POSITION, LEASE_LEFT, POSITION_AGE, READING,
+    BY_HAND, EPOCH, ETCD_OUTDATED, ETCD_REACHED, FRESH_POSITION, LEASE_LEFT, POSITION_AGE, READING,
 };
 use crate::postgres::PgContext;
 use crate::postgres::conf::guc;
@@ -102,10 +102,13 @@ pub(super) async fn status(State(shared): State<Arc<Shared>>, headers: HeaderMap
     let answer = Answer::json(200, to_text(&status_document(&published)))
         .with(POSITION_AGE, age)
         .with(EPOCH, epoch);
-    let answer = match published.etcd_outdated {
-        true => answer.with(ETCD_OUTDATED, 1_u64),
-        false => answer,
-    };
+    let flags = [
+        (ETCD_OUTDATED, published.etcd_outdated),
+        (ETCD_REACHED, published.reaches_etcd),
+        (BY_HAND, published.by_hand),
+    ];
+    let flags = flags.into_iter().filter(|(_, is_set)| *is_set);
+    let answer = flags.fold(answer, |answer, (name, _)| answer.with(name, 1_u64));
     // Report the remaining lease time, so that other members know that the lease is valid without seeing a renewal in
     // etcd.
     let Some(until) = published.lease_until.filter(|until| now < *until) else {

@@ -64,6 +64,9 @@ pub struct Standing {
     /// This member remembers a later state of the cluster than etcd shows (guarantee S23).
     #[serde(default)]
     pub etcd_outdated: bool,
+    /// A promotion by hand has created the server's timeline (guarantee S3).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub by_hand: bool,
     /// What the disk should remember of the cluster, if it has something else.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remember: Option<Box<super::seen::Remembered>>,

@@ -51,3 +51,52 @@ fn a_leader_in_a_cluster_without_a_failover_starts_on_its_own_timeline() {
     let (decision, _) = scene("node1", json!({}), json!({})).decide();
     assert_eq!(decision.standing.leaders_timeline, Some(Timeline(1)));
 }
+
+/// node2 after a promotion by hand to timeline 2, while node1 has led since epoch 1.
+fn promoted_by_hand(state: ControlState) -> Fixture {
+    let known = json!({
+        "scope": "garden", "system": SYSTEM, "listed": {"node2": "http://node2:8008/patroni"},
+        "record": {"v": 1, "epoch": 1, "owner": "node1", "session": "s", "seq": 0, "state": "held",
+            "l_ms": 6000, "w_ms": 6600, "members": []},
+    });
+    scene("node2", json!({}), json!({})).down().with(|scene| {
+        scene.o.remembered = serde_json::from_value(known).expect("the file's format");
+        let postgres = &mut scene.o.postgres;
+        (postgres.wal_epoch, postgres.signal_file) = (Epoch(1), false);
+        let control = postgres.control.as_mut().expect("a control file");
+        (control.state, control.min_recovery_timeline) = (state, Timeline(2));
+    })
+}
+
+#[test]
+fn a_promotion_by_hand_is_stored_however_the_server_has_stopped() {
+    use ControlState::*;
+    let stored = |scene: Fixture| scene.decide().0.standing.remember?.by_hand;
+    for state in [InProduction, InCrashRecovery, ShuttingDown, ShutDown] {
+        assert_eq!(stored(promoted_by_hand(state)), Some(Timeline(2)));
+    }
+    assert_eq!(stored(promoted_by_hand(ShutDownInRecovery)), None);
+    let claim = json!({"timeline": 2, "member": "node2", "lsn": 100, "time": ""}).to_string();
+    let reserved = promoted_by_hand(InProduction).key("timeline", Some(&claim));
+    assert_eq!(stored(reserved), None);
+}
+
+#[test]
+fn a_promotion_by_hand_is_remembered_after_a_failed_rewind_and_until_the_standby_streams() {
+    let (_, memory) = promoted_by_hand(ControlState::InProduction).decide();
+    for streams in [false, true] {
+        // After a rewind, the disk's copy counts as missing.
+        let standby = scene("node2", json!({}), json!({})).with(|scene| {
+            scene.m.by_hand = memory.by_hand;
+            scene.o.postgres.wal_epoch = Epoch(1);
+            if let Sql::Sample(sample) = &mut scene.o.postgres.sql {
+                sample.timeline = Some(Timeline(2));
+                sample.receiver.take_if(|_| !streams);
+            }
+        });
+        let standing = standby.decide().0.standing;
+        assert_eq!(standing.by_hand, !streams);
+        let stored = standing.remember.expect("the file is written again");
+        assert_eq!(stored.by_hand.is_some(), !streams);
+    }
+}

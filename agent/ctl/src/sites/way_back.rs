@@ -74,6 +74,7 @@ async fn elected(source: Site<'_>, config: &ClusterConfig) -> Check<MemberName> 
         position: own.position,
         backlog: 0,
         timeline: own.timeline,
+        by_hand: own.by_hand,
         view: &view,
         last: &LastLocked::default(),
         answers: &answers,

@@ -91,6 +91,12 @@ pub struct Published {
     /// This member remembers a later state of the cluster than etcd shows.
     #[serde(default)]
     pub etcd_outdated: bool,
+    /// This member's copy of the etcd keys is known to be current.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reaches_etcd: bool,
+    /// A promotion by hand has created the server's timeline.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub by_hand: bool,
     /// The pending requests of operators.
     #[serde(rename = "wishes")]
     pub requests: OperatorRequests,
@@ -164,6 +170,8 @@ impl Published {
             guardian_unfit: false,
             epoch: Epoch::default(),
             etcd_outdated: false,
+            reaches_etcd: false,
+            by_hand: false,
             requests: OperatorRequests::default(),
             job: None,
             refused: None,

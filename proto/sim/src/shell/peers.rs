@@ -150,6 +150,8 @@ impl World {
                 locked_out: sample.locked_out,
                 backlog: proto::core::judge::lag::backlog(sample),
                 etcd_outdated,
+                reaches_etcd: agent.o.dcs.confirmed,
+                by_hand: agent.standing.as_ref().is_some_and(|s| s.by_hand),
                 timeline: sample.timeline,
                 tags,
                 streaming: sample.receiver.is_some(),

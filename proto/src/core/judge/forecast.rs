@@ -41,6 +41,7 @@ pub fn without_leader(
             backlog: 0,
             position: record.position().unwrap_or_default(),
             timeline: record.timeline,
+            by_hand: false,
             view: &after,
             last: &last,
             answers: &answers,

@@ -1,7 +1,9 @@
 //! `synchronous_standby_names`: its grammar, and what a value enforces (PostgreSQL documentation,
 //! "synchronous_standby_names", section 19.6.2; the scanner in `syncrep_scanner.l`).
 
+use crate::core::seen::SqlSample;
 use crate::ids::STRICT_PLACEHOLDER;
+use crate::wal::Lsn;
 use serde::{Deserialize, Serialize};
 
 /// How PostgreSQL chooses the standbys that a commit waits for.
@@ -154,6 +156,19 @@ pub fn render_names(names: &[String], count: u32, form: Form) -> String {
 /// The value with which no commit is acknowledged: it waits for a standby that cannot exist.
 pub fn placeholder() -> String {
     STRICT_PLACEHOLDER.to_owned()
+}
+
+/// Whether as many standbys as a commit on this primary waits for have flushed the WAL up to `position`.
+pub fn is_replicated(sample: &SqlSample, position: Lsn) -> bool {
+    parse_names(&sample.synchronous_standby_names).is_none_or(|parsed| {
+        let is_named = |name: &str| {
+            let mut names = parsed.names.iter();
+            names.any(|named| named == "*" || named.eq_ignore_ascii_case(name))
+        };
+        let senders = sample.wal_senders.iter();
+        let have = senders.filter(|w| is_named(&w.application_name) && w.flush_lsn >= position);
+        have.count() >= usize::try_from(parsed.count).unwrap_or(usize::MAX)
+    })
 }
 
 fn quote(name: &str) -> String {

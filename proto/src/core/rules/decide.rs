@@ -7,7 +7,7 @@
 
 use super::context::Context;
 use super::lead::{promotion, recovered};
-use super::steps::{archive, expiry, remember, withdraw};
+use super::steps::{archive, by_hand, expiry, remember, withdraw};
 use super::steps::{
     claim, doubt, epochs, fence, outdated, release, stalls, standing, stop, upstream,
 };
@@ -44,6 +44,7 @@ pub fn decide(o: &Observation, memory: &Memory, s: &Settings) -> (Decision, Memo
     hold::note_result(&mut cx);
     epochs::note_epoch(&mut cx);
     outdated::take_note(&mut cx);
+    by_hand::take_note(&mut cx);
     stalls::take_note(&mut cx);
     health::take_note(&mut cx);
     preparation::take_note(&mut cx);
@@ -100,6 +101,7 @@ fn published(cx: &mut Context, goal: LeaseGoal) -> Standing {
         leaders_timeline: standing::leaders_timeline(cx),
         archive_off: cx.archive_off,
         etcd_outdated: cx.memory.etcd.outdated.is_some(),
+        by_hand: by_hand::applies(cx),
         remember: remember::to_store(cx),
         goal,
     }

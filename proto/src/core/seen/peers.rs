@@ -88,6 +88,12 @@ pub struct PeerStatus {
     /// The peer remembers a later state of the cluster than etcd shows.
     #[serde(default)]
     pub etcd_outdated: bool,
+    /// The peer reports that it reaches etcd. Patroni does not report this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reaches_etcd: bool,
+    /// The peer reports that a promotion by hand has created its timeline.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub by_hand: bool,
     /// The peer's PostgreSQL is starting.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub starting: bool,

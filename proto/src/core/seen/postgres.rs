@@ -300,6 +300,16 @@ pub enum ControlState {
     InProduction,
 }
 
+impl ControlState {
+    /// Whether the server runs as a primary, or did so last.
+    pub fn is_of_a_primary(self) -> bool {
+        matches!(
+            self,
+            Self::InProduction | Self::InCrashRecovery | Self::ShuttingDown | Self::ShutDown
+        )
+    }
+}
+
 /// The local PostgreSQL.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct LocalPostgres {

@@ -28,6 +28,9 @@ pub struct Remembered {
     pub sync: SyncRecord,
     /// Whether the cluster has a primary of its own, unlike a standby cluster.
     pub writable: bool,
+    /// The local timeline, if a promotion by hand has created it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub by_hand: Option<Timeline>,
 }
 
 impl Remembered {

@@ -219,6 +219,7 @@ fn stand(model: &Votes, store: &Store, n: u8, wal: &Wal, answers: &Answers) -> b
         tags: &s.tags,
         position: Lsn(lsn(wal).into()),
         timeline: Some(Timeline(timeline(wal).into())),
+        by_hand: false,
         view: &view,
         last: &LastLocked::default(),
         answers: &answers,

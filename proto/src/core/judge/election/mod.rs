@@ -42,6 +42,8 @@ pub struct Race<'a> {
     pub backlog: u64,
     /// The local member's timeline.
     pub timeline: Option<Timeline>,
+    /// The local member remembers that a promotion by hand has created that timeline.
+    pub by_hand: bool,
     /// The current etcd keys. A request in `/failover` is omitted unless it is [due](due_request).
     pub view: &'a ClusterView,
     /// The last leader and the members at that time. They are queried even if their keys have expired since.
@@ -392,30 +394,22 @@ fn was_last_primary(race: &Race<'_>, member: &MemberName, on: Option<Timeline>) 
     was_leader && !superseded || promoted_last
 }
 
-/// Decides between members on different timelines. A timeline that etcd does not record comes from
-/// a manual promotion. Commits on it are not guaranteed, and it lacks the commits that the leader
-/// has acknowledged since. So a leader's timeline wins even with a lower number (guarantee S3).
-fn newer_timeline(
-    race: &Race<'_>,
-    peer: &MemberName,
-    its: Timeline,
-    mine: Timeline,
-) -> Option<Verdict> {
-    let peer = peer.clone();
+/// Whether a promotion by hand has created our timeline, and the peer's. Either the member reports that, or etcd does
+/// not record the number.
+fn made_by_hand(race: &Race<'_>, status: &PeerStatus) -> (bool, bool) {
     let claimed = claimed_timeline(race.view, race.last);
-    match claimed.map(|claimed| (its <= claimed, mine <= claimed)) {
-        Some((true, false)) => Some(Verdict::PeerOnClaimedTimeline { peer, its, mine }),
-        Some((false, true)) => None,
-        _ => (its > mine).then_some(Verdict::PeerOnNewerTimeline { peer, its, mine }),
-    }
+    let is_unclaimed = |timeline: Option<Timeline>| claimed.is_some() && timeline > claimed;
+    (
+        race.by_hand || is_unclaimed(race.timeline),
+        status.by_hand || is_unclaimed(status.timeline),
+    )
 }
 
 /// Whether the peer's position can be compared with ours. A manually promoted peer left the
 /// leader's timeline at an unknown point, possibly beyond our position (guarantee S3).
 fn comparable(race: &Race<'_>, status: &PeerStatus) -> bool {
-    let claimed = claimed_timeline(race.view, race.last);
-    let by_hand = |timeline: Option<Timeline>| claimed.is_some() && timeline > claimed;
-    !by_hand(status.timeline) || by_hand(race.timeline)
+    let (ours, its) = made_by_hand(race, status);
+    ours || !its
 }
 
 /// The highest timeline known to belong to a leader. garden-agent reserves each number before a promotion
@@ -457,13 +451,20 @@ fn old_timeline(
     (checked && old).then_some(Verdict::OldTimeline { mine, cluster })
 }
 
-/// Whether the peer holds WAL that we do not hold.
+/// Whether the peer holds WAL that we do not hold. Commits on a timeline from a promotion by hand are not guaranteed,
+/// and it lacks those that a leader has acknowledged since. So a leader's timeline wins whatever its number is
+/// (guarantee S3).
 fn peer_is_better(race: &Race<'_>, peer: &MemberName, status: &PeerStatus) -> Option<Verdict> {
     if race.orders_by_timeline(peer)
         && let (Some(its), Some(mine)) = (status.timeline, race.timeline)
-        && its != mine
     {
-        return newer_timeline(race, peer, its, mine);
+        let peer = peer.clone();
+        match made_by_hand(race, status) {
+            (true, false) => return Some(Verdict::PeerOnClaimedTimeline { peer, its, mine }),
+            (false, true) => return None,
+            _ if its == mine => {}
+            _ => return (its > mine).then_some(Verdict::PeerOnNewerTimeline { peer, its, mine }),
+        }
     }
     (status.position > race.position).then(|| Verdict::PeerAhead {
         peer: peer.clone(),

@@ -192,7 +192,8 @@ fn recovering_leader(race: &Race<'_>) -> Option<Verdict> {
         None => starts && answer.open && !answer.retry,
     };
     let applies = record.state == RecordState::Held
-        && race.view.failover.is_none()
+        && (race.view.failover.as_ref())
+            .is_none_or(|request| request.candidate.as_ref() == Some(&record.owner))
         && !member.trouble.is_some_and(|trouble| trouble.is_outage())
         && race.config.standby_cluster.is_none();
     (applies && recovers).then(|| Verdict::LeaderRecovers {

@@ -10,7 +10,7 @@ use crate::core::decision::{Action, OperatorRequest, RequestOutcome};
 use crate::core::judge::tenure::{Lock, Tenure};
 use crate::core::reason::Reason;
 use crate::core::rules::steps::upstream::Source;
-use crate::core::seen::{ControlState, Job, Process, RewindState};
+use crate::core::seen::{Job, Process, RewindState};
 use crate::dcs::PgRole;
 use crate::ids::MemberName;
 use std::time::Duration;
@@ -133,20 +133,8 @@ fn leader_down(cx: &mut Context, tenure: Tenure) -> Reason {
 
 /// Starts a former primary directly as the primary. Any other server starts in recovery and is promoted.
 fn start_leader(cx: &mut Context, tenure: &Tenure) -> Reason {
-    let state = cx
-        .seen
-        .postgres
-        .control
-        .as_ref()
-        .map(|c| c.state)
-        .unwrap_or_default();
-    let was_primary = matches!(
-        state,
-        ControlState::InProduction
-            | ControlState::InCrashRecovery
-            | ControlState::ShuttingDown
-            | ControlState::ShutDown
-    );
+    let control = cx.seen.postgres.control.as_ref();
+    let was_primary = control.is_some_and(|control| control.state.is_of_a_primary());
     let in_place = was_primary
         && !cx.seen.postgres.signal_file
         && matches!(cx.memory.role, Some(PgRole::Primary | PgRole::Promoted));

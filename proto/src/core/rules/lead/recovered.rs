@@ -1,7 +1,7 @@
 //! Guarantee S9: after crash recovery, the primary fails its health checks until a quorum of
 //! standbys has the recovered WAL.
 
-use crate::core::judge::standby_names::parse_names;
+use crate::core::judge::standby_names::is_replicated;
 use crate::core::rules::context::Context;
 use crate::core::seen::{Job, Phase, Recovered, Sql, SqlSample};
 use crate::dcs::PgRole;
@@ -65,22 +65,7 @@ pub fn unready_after_crash(cx: &mut Context, sample: &SqlSample) -> bool {
     let Some((target, since)) = cx.memory.recovered.target(sample.flush_lsn, cx.seen.now) else {
         return false;
     };
-    let parsed = parse_names(&sample.synchronous_standby_names);
-    let have = parsed.as_ref().map_or(0, |parsed| {
-        sample
-            .wal_senders
-            .iter()
-            .filter(|w| {
-                parsed
-                    .names
-                    .iter()
-                    .any(|n| n == "*" || n.eq_ignore_ascii_case(&w.application_name))
-            })
-            .filter(|w| w.flush_lsn >= target)
-            .count()
-    });
-    let need = parsed.map_or(0, |p| usize::try_from(p.count).unwrap_or(usize::MAX));
-    if have >= need {
+    if is_replicated(sample, target) {
         cx.memory.recovered = Recovered::default();
         cx.unready = None;
         return false;

@@ -8,7 +8,7 @@ use self::unattended::{streams_from_last_leader, unattended, unattended_primary}
 use super::context::Context;
 use super::handover;
 use super::steps::claim::{Admitted, Complete, Excluded};
-use super::steps::{claim, fence, outdated, peers};
+use super::steps::{by_hand, claim, fence, outdated, peers};
 use crate::config::Tags;
 use crate::core::decision::LogLevel;
 use crate::core::judge::election::{Elected, Proof, Race, Verdict};
@@ -146,6 +146,7 @@ fn contest(cx: &mut Context, sample: &SqlSample, since: MonoTime, admitted: Admi
         position: lag::position(sample),
         backlog: lag::backlog(sample),
         timeline: sample.timeline,
+        by_hand: by_hand::applies(cx),
         view: &view,
         last: &last,
         answers: &none,
@@ -260,15 +261,13 @@ fn what_counts<'a>(cx: &Context, view: &'a ClusterView) -> Cow<'a, ClusterView> 
     view
 }
 
-/// Whether the leader has lost the lock in the middle of a switchover. Nothing shows that the candidate has the last
-/// commits, so there is an ordinary election.
+/// Whether the leader has lost the lock before it has completed or refused a switchover. Nothing shows that the
+/// candidate has the last commits, so there is an ordinary election.
 fn is_interrupted(cx: &Context, view: &ClusterView) -> bool {
     let (Some(entry), Some(request)) = (&view.record, &view.failover) else {
         return false;
     };
-    entry.record.state == RecordState::Held
-        && request.leader.as_ref() == Some(&entry.record.owner)
-        && !cx.paused()
+    entry.record.state == RecordState::Held && request.is_switchover() && !cx.paused()
 }
 
 fn won(cx: &mut Context, since: MonoTime, admitted: Admitted, elected: &Elected) -> Reason {

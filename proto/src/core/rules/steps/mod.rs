@@ -3,6 +3,7 @@
 pub mod epochs;
 
 pub mod archive;
+pub mod by_hand;
 pub mod claim;
 pub mod configure;
 pub mod doubt;

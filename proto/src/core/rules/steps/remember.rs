@@ -8,24 +8,33 @@ use crate::dcs::{ClusterView, LeaseRecord};
 
 /// What the disk should remember, if it has something else.
 pub fn to_store(cx: &mut Context) -> Option<Box<Remembered>> {
+    // These jobs may replace the directory.
+    let job = cx.seen.job.as_ref();
+    if job.is_some_and(|running| running.job.replaces_data())
+        || cx.seen.postgres.data_dir != DataDir::Initialised
+    {
+        return None;
+    }
+    // This needs no etcd, and cannot wait for it: the evidence is gone once the server runs as a standby.
+    let by_hand = cx.memory.by_hand;
+    if let Some(known) = cx.remembered().filter(|known| known.by_hand != by_hand) {
+        cx.memory.etcd.stored = None;
+        return Some(Box::new(Remembered {
+            by_hand,
+            ..known.clone()
+        }));
+    }
+    from_etcd(cx)
+}
+
+fn from_etcd(cx: &mut Context) -> Option<Box<Remembered>> {
     let view = cx.view().filter(|_| cx.seen.dcs.confirmed)?;
     let before = cx.remembered();
     if before.is_some() && cx.memory.etcd.stored == Some(view.revision) {
         return None;
     }
     let system = view.initialize.as_ref()?.system()?;
-    let postgres = &cx.seen.postgres;
-    // These jobs may replace the directory.
-    let is_replaced = cx
-        .seen
-        .job
-        .as_ref()
-        .is_some_and(|running| running.job.replaces_data());
-    if is_replaced
-        || postgres.data_dir != DataDir::Initialised
-        || postgres.control.as_ref()?.system_id != system
-        || outdated::is_outdated(cx)
-    {
+    if cx.seen.postgres.control.as_ref()?.system_id != system || outdated::is_outdated(cx) {
         return None;
     }
     let (me, stored) = (
@@ -53,6 +62,7 @@ pub fn to_store(cx: &mut Context) -> Option<Box<Remembered>> {
         record: record(cx, view),
         sync: view.sync.clone(),
         writable: cx.settings.cluster.standby_cluster.is_none(),
+        by_hand: cx.memory.by_hand,
     };
     let is_stored = before == Some(&now);
     cx.memory.etcd.stored = is_stored.then_some(view.revision);

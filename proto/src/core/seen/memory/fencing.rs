@@ -1,6 +1,7 @@
 //! The state of the fencing rule.
 
 use crate::time::MonoTime;
+use crate::wal::Lsn;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -18,6 +19,9 @@ pub struct Fencing {
     unlocked_since: Option<MonoTime>,
     /// When this leader last reached etcd, or enough standbys to rule out a quorum failover.
     contact_at: MonoTime,
+    /// The WAL position for which a primary without etcd waits for its synchronous standbys, and since when.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unreplicated: Option<(Lsn, MonoTime)>,
 }
 
 impl Fencing {

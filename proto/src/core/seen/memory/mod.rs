@@ -76,6 +76,9 @@ pub struct Memory {
     /// What shows that etcd was restored from a backup.
     #[serde(default)]
     pub etcd: EtcdProgress,
+    /// The local timeline, if a promotion by hand has created it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub by_hand: Option<Timeline>,
     /// When the cluster was last seen paused, or when the end of the pause was seen.
     #[serde(default)]
     pub paused_at: Option<MonoTime>,

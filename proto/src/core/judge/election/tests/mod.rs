@@ -124,6 +124,7 @@ impl Situation {
             tags: &self.tags,
             position: Lsn(position),
             timeline: self.timeline,
+            by_hand: false,
             view: &self.view,
             last: &last,
             answers: &self.answers,

@@ -1,10 +1,12 @@
 //! Failsafe mode on the leader: it continues without etcd while all members agree.
 
+use crate::config::Tags;
 use crate::core::decision::Action;
 use crate::core::judge::tenure::Tenure;
-use crate::core::judge::{failsafe, slots};
+use crate::core::judge::{failsafe, slots, standby_names};
 use crate::core::rules::context::Context;
-use crate::core::seen::{DataDir, Sql, Task, TaskResult};
+use crate::core::rules::steps::peers;
+use crate::core::seen::{DataDir, RESPONSE_LIMIT, Sql, Task, TaskResult};
 use crate::time::MonoTime;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,12 +24,16 @@ const PAUSE_PARTS: u32 = 8;
 /// S20).
 pub(super) fn request(cx: &mut Context, tenure: &Tenure) {
     if !lacks_etcd(cx, tenure) {
+        cx.memory.fencing.unreplicated = None;
         if let Some(at) = overdue_at(cx, tenure) {
             cx.wake(at);
         }
         return;
     }
-    let Some(view) = cx.view().filter(|_| is_worth_keeping(cx)) else {
+    let Some(view) = cx
+        .view()
+        .filter(|_| is_worth_keeping(cx) && !is_in_the_way(cx))
+    else {
         return;
     };
     let Some(peers) = failsafe::members_to_ask(view, cx.settings) else {
@@ -116,4 +122,30 @@ fn is_worth_keeping(cx: &Context) -> bool {
         && !cx.is_stopping()
         && !cx.being_promoted()
         && closed_since.is_none_or(returns)
+}
+
+/// Guarantee L11: whether commits have waited for `ttl`, while a candidate reaches etcd. Without etcd we cannot change
+/// the synchronous standbys, and our grants would keep that member from taking over for good. A standby refuses its
+/// grant sooner if it can tell that commits wait, but it does not know our settings.
+///
+/// The worst case: the candidate is not elected, and the primary no longer serves reads either.
+fn is_in_the_way(cx: &mut Context) -> bool {
+    let sample = cx.sample().filter(|sample| !sample.commits_locally());
+    let Some((sample, view)) = sample.zip(cx.view()) else {
+        return false;
+    };
+    let (now, unreplicated) = (cx.seen.now, &mut cx.memory.fencing.unreplicated);
+    unreplicated.take_if(|(position, _)| standby_names::is_replicated(sample, *position));
+    let (_, since) = *unreplicated.get_or_insert((sample.flush_lsn, now));
+    if now.since(since) < cx.settings.cluster.timing.ttl() {
+        return false;
+    }
+    let mut whom = peers::known(cx);
+    whom.retain(|name| view.sync.standbys.is_empty() || view.sync.lists(name));
+    peers::poll(cx, &whom, PAUSE_MAX / 3);
+    let round = peers::received(cx, now - PAUSE_MAX - RESPONSE_LIMIT);
+    let mut statuses = whom.iter().filter_map(|name| round.status(name));
+    statuses.any(|status| {
+        status.reaches_etcd && !status.agent_only && !Tags(status.tags.clone()).nofailover()
+    })
 }
