@@ -72,6 +72,29 @@ fn without_slots_one_of_two_synchronous_standbys_does_not_lead_alone() {
     });
 }
 
+#[test]
+fn a_standby_that_was_promoted_by_hand_is_not_mistaken_for_the_next_leaders() {
+    let no_repair =
+        json!({ "use_pg_rewind": false, "remove_data_directory_on_diverged_timelines": false });
+    let dynamic = json!({ "synchronous_mode": "quorum", "synchronous_mode_strict": true, "postgresql": no_repair });
+    scene(3, dynamic, async |scene| {
+        scene.lists("node2,node3").await?;
+        scene.member(2)?.sql("SELECT pg_promote(false)").await?;
+        scene.lists("node2").await?;
+        scene.writes_on(&[0]).await?;
+        // node2 takes the same timeline number, and names node1 as its voter.
+        scene.member(0)?.stop_agent()?;
+        scene.lists("node1").await?;
+        let recovers = "SELECT pg_is_in_recovery()::text";
+        scene.member(2)?.sql_until(recovers, "true").await?;
+        scene.power_cut(&[1, 2])?;
+        scene.member(2)?.start()?;
+        scene.member(0)?.start()?;
+        scene.does_not_lead(2, Duration::from_secs(20)).await?;
+        scene.member(0)?.check_until("/primary", 200).await
+    });
+}
+
 /// `./deploy/test` runs these.
 mod quick {
     use super::*;

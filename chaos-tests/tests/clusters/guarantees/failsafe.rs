@@ -105,6 +105,22 @@ fn a_leader_without_etcd_and_replication_is_replaced_before_wal_receiver_timeout
     });
 }
 
+/// The standby takes commits for asynchronous, so it sees no reason to refuse its grants.
+#[test]
+fn a_leader_without_etcd_gives_way_if_its_commits_wait_by_an_outdated_setting() {
+    scene(2, synchronous(), async |scene| {
+        let cut = async { scene.network.cut(0, Cut::Etcd) };
+        scene.primary_survives(BEYOND_LEASE, cut).await?;
+        let change = ["edit-config", "--force", "--set", "synchronous_mode=false"];
+        scene.cluster.ctl_ok(&change).await?;
+        let names = "SHOW synchronous_standby_names";
+        scene.member(1)?.sql_until(names, "").await?;
+        scene.network.block(1, scene.member(0)?.postgres_port)?;
+        scene.writes_on(&[1]).await?;
+        scene.continues_without_loss().await
+    });
+}
+
 #[test]
 fn an_unlisted_member_that_is_restored_from_a_backup_stays_a_standby() {
     scene(2, json!({ "failsafe_mode": true }), async |scene| {

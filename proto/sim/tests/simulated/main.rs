@@ -6,6 +6,7 @@ mod coincidences;
 mod fixed;
 mod hold;
 mod large;
+mod leftovers;
 mod mutations;
 mod random;
 mod scenarios;

@@ -1,0 +1,186 @@
+//! Something that an earlier event has left behind meets the next fault: a timeline from a promotion by hand, a request,
+//! a key, a response, or a pause.
+
+use super::fixed::with_seeds;
+use sim::clock::{MS, SEC};
+use sim::faults::Kind::{self, *};
+use sim::run::presets::{DEFAULTS, USUAL};
+use sim::run::{Plan, Shape};
+
+fn plan(nodes: usize, sync: &'static str, faults: &[(Kind, usize, u64, u64)]) -> Plan {
+    let mut plan = Plan::written(Shape::of(&DEFAULTS, nodes, sync), faults);
+    plan.conditions.unattended = true;
+    plan
+}
+
+fn passes(plan: Plan) {
+    with_seeds(10, plan, |_| true);
+}
+
+#[test]
+fn a_timeline_from_a_promotion_by_hand_loses_to_a_leaders_of_the_same_number() {
+    let faults = [
+        (PromotedByHand, 1, 0, 1),
+        (Shutdown, 0, 9_000, 11_000),
+        (PowerLoss, 2, 9_700, 25_000),
+    ];
+    let mut plan = plan(3, "quorum", &faults);
+    plan.shape.strict = true;
+    passes(plan);
+}
+
+#[test]
+fn a_promotion_by_hand_is_remembered_after_a_restart_without_the_record() {
+    let faults = [
+        (EtcdLeaderChange, 0, 0, 325),
+        (PromotedByHand, 1, 80, 1),
+        (OtherSystem, 0, 1_260, 9_000),
+        (RecordDeleted, 0, 4_800, 1),
+    ];
+    let mut plan = plan(3, "quorum", &faults);
+    plan.conditions.checkpoint = 29 * SEC;
+    plan.archive = true;
+    with_seeds(20, plan, |_| true);
+}
+
+#[test]
+fn a_response_from_the_previous_etcd_does_not_enter_the_new_keys() {
+    let faults = [
+        (EtcdSlow, 0, 0, 4_340),
+        (BackendKilled, 2, 2_940, 1),
+        (EtcdWiped, 0, 4_400, 1),
+    ];
+    let mut plan = plan(3, "on", &faults);
+    // Each message takes up to 1.2 s.
+    plan.faults[0].dice = 1_222;
+    with_seeds(20, plan, |_| true);
+}
+
+#[test]
+fn a_leader_without_etcd_gives_way_if_its_commits_wait() {
+    let faults = [
+        (FlapPg, 0, 0, 53_000),
+        (SyncMode, 0, 42_000, 40_000),
+        (CutEtcd, 0, 42_000, 30_000),
+    ];
+    let mut plan = plan(3, "quorum", &faults);
+    plan.shape.strict = true;
+    // The mode is switched off.
+    plan.faults[1].dice = 1;
+    passes(plan);
+}
+
+#[test]
+fn a_leader_whose_commits_wait_keeps_running_while_no_member_reaches_etcd() {
+    let faults = [(EtcdDown, 0, 0, 100_000), (FlapPg, 0, 5_000, 90_000)];
+    let mut plan = plan(3, "on", &faults);
+    plan.conditions.unattended = false;
+    with_seeds(10, plan, |run| !run.reached("primary-stopped"));
+}
+
+#[test]
+fn a_distant_standby_does_not_take_an_outage_of_etcd_for_a_lost_leader() {
+    let shape = Shape {
+        preset: None,
+        count: 2,
+        profile: "safe",
+        failsafe: true,
+        quiet: false,
+        ..Shape::of(&DEFAULTS, 3, "on")
+    };
+    for at in (0..5).map(|step| 1_000 + step * 1_090) {
+        let mut plan = Plan::written(shape.clone(), &[(EtcdDown, 0, at, 20_000)]);
+        plan.conditions.distant = Some((plan.faults[0].other, 170 * MS));
+        with_seeds(10, plan, |run| !run.reached("suspect"));
+    }
+}
+
+#[test]
+fn an_invalid_switchover_does_not_end_the_wait_for_a_recovering_leader() {
+    let faults = [
+        (Shutdown, 2, 0, 1_450),
+        (BulkLoad, 0, 300, 3_600),
+        (PowerLoss, 0, 1_530, 5_600),
+        (PowerLoss, 1, 1_560, 5_400),
+        (Switchover, 2, 2_100, 1),
+    ];
+    let mut plan = plan(3, "off", &faults);
+    plan.conditions.checkpoint = 25 * SEC;
+    // One request in six is invalid.
+    with_seeds(30, plan, |_| true);
+}
+
+#[test]
+fn a_leader_key_without_a_lease_does_not_outlast_its_owner() {
+    let faults = [
+        (CutAfterWrite, 0, 0, 200_000),
+        (RecordDeleted, 0, 15_000, 1),
+        (RecordDeleted, 0, 24_000, 1),
+        (EtcdDown, 0, 30_000, 25_000),
+    ];
+    passes(plan(3, "quorum", &faults));
+}
+
+#[test]
+fn a_request_from_an_outage_of_etcd_expires_although_the_primary_is_down() {
+    let faults = [
+        (EtcdDown, 0, 0, 37_000),
+        (PowerLoss, 0, 600, 1_300),
+        (Failover, 1, 1_700, 1),
+    ];
+    let mut by_leader_key = plan(3, "off", &faults);
+    by_leader_key.shape = Shape {
+        preset: None,
+        native: false,
+        ..by_leader_key.shape
+    };
+    passes(by_leader_key);
+
+    let faults = [
+        (DiskHangs, 0, 0, 56_000),
+        (CutEtcd, 0, 11_700, 40_300),
+        (Switchover, 0, 12_700, 1),
+        (PgCrash, 0, 52_100, 1),
+    ];
+    passes(Plan::written(Shape::of(&USUAL, 2, "off"), &faults));
+}
+
+#[test]
+fn an_agent_that_starts_in_isolation_does_not_take_a_grown_lease_for_a_recent_one() {
+    let faults = [
+        (NodeFreeze, 0, 0, 3_000),
+        (AgentCrash, 0, 4_720, 11_500),
+        (Isolate, 0, 6_110, 15_000),
+    ];
+    let mut plan = plan(3, "quorum", &faults);
+    plan.conditions.unattended = false;
+    // The clients are cut off too, so the standbys have all WAL.
+    plan.faults[2].dice = 2;
+    passes(plan);
+}
+
+#[test]
+fn a_leader_that_may_not_know_of_its_record_is_not_cut_off_after_a_change_of_ttl() {
+    let faults = [
+        (CutAfterWrite, 0, 0, 52_000),
+        (RecordDeleted, 0, 1_700, 1),
+        (Ttl, 0, 2_600, 30_000),
+    ];
+    passes(plan(2, "quorum", &faults));
+}
+
+#[test]
+fn the_wait_after_a_pause_also_applies_to_an_early_takeover_and_without_the_record() {
+    let early = [
+        (Pause, 0, 0, 15_000),
+        (SwitchoverTo, 0, 3_000, 1),
+        (Isolate, 1, 8_000, 30_000),
+    ];
+    passes(plan(3, "quorum", &early));
+    let deleted = [
+        (Pause, 0, 0, 69_000),
+        (Isolate, 0, 11_500, 100_000),
+        (RecordDeleted, 0, 13_600, 1),
+    ];
+    passes(plan(3, "quorum", &deleted));
+}
