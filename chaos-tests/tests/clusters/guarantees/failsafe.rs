@@ -115,6 +115,8 @@ fn a_leader_without_etcd_gives_way_if_its_commits_wait_by_an_outdated_setting() 
         scene.cluster.ctl_ok(&change).await?;
         let names = "SHOW synchronous_standby_names";
         scene.member(1)?.sql_until(names, "").await?;
+        // An asynchronous standby would yield to a stopped leader that reports more WAL.
+        scene.network.block(1, scene.member(0)?.rest_port)?;
         scene.network.block(1, scene.member(0)?.postgres_port)?;
         scene.writes_on(&[1]).await?;
         scene.continues_without_loss().await

@@ -184,3 +184,26 @@ fn the_wait_after_a_pause_also_applies_to_an_early_takeover_and_without_the_reco
     ];
     passes(plan(3, "quorum", &deleted));
 }
+
+#[test]
+fn the_release_of_a_restored_record_does_not_make_its_sync_key_current() {
+    let faults = [
+        (EtcdRestored, 0, 0, 3_600),
+        (DataHidden, 1, 1, 1_450),
+        (DataHidden, 0, 880, 6_600),
+    ];
+    passes(plan(2, "quorum", &faults));
+}
+
+#[test]
+fn the_leader_key_does_not_return_to_the_shorter_lease_after_ttl_is_raised() {
+    let shape = Shape {
+        preset: None,
+        native: false,
+        ..Shape::of(&DEFAULTS, 3, "off")
+    };
+    for after in 3..8 {
+        let faults = [(Ttl, 0, 0, 39_000), (CutAfterWrite, 0, after, 30_000)];
+        with_seeds(10, Plan::written(shape.clone(), &faults), |_| true);
+    }
+}

@@ -5,7 +5,7 @@ use super::{epochs, peers};
 use crate::core::judge::{protocol, tenure};
 use crate::core::rules::context::Context;
 use crate::core::seen::{EtcdProgress, HeartbeatSeen, Remembered};
-use crate::dcs::{ClusterView, FailoverRecord, Initialize, LeaseRecord};
+use crate::dcs::{ClusterView, FailoverRecord, Initialize, LeaseRecord, RecordState};
 use crate::ids::Epoch;
 use crate::ids::Revision;
 use crate::time::MonoTime;
@@ -62,9 +62,13 @@ pub fn take_note(cx: &mut Context) {
     let sync = view.sync.modified.unwrap_or(progress.newest.1);
     let went_back = (epoch, sync) < progress.newest || (progress.unproved && on_disk);
     // Any further change of `/record` shows that a running leader is renewing it, so etcd then
-    // counts as current again.
-    if went_back && *progress.outdated.get_or_insert((epoch, seq)) == (epoch, seq) {
-        return;
+    // counts as current again. A release shows nothing, because its owner may never have corrected `/sync`.
+    if went_back {
+        let restored = *progress.outdated.get_or_insert((epoch, seq));
+        let is_released = entry.record.state == RecordState::Released && restored.0 == epoch;
+        if restored == (epoch, seq) || is_released {
+            return;
+        }
     }
     (progress.newest, progress.outdated) = ((epoch, sync), None);
 }
