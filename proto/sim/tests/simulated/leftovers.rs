@@ -196,6 +196,19 @@ fn the_release_of_a_restored_record_does_not_make_its_sync_key_current() {
 }
 
 #[test]
+fn a_restore_that_only_the_disk_shows_is_not_forgotten_at_a_release() {
+    let faults = [
+        (EtcdRestored, 0, 0, 3_600),
+        (PgCrash, 1, 1, 1),
+        (FilesBroken, 1, 1, 2_000),
+        (DataHidden, 0, 1_500, 30_000),
+        (AgentCrash, 1, 3_000, 1_000),
+        (AgentFreeze, 0, 3_500, 2_000),
+    ];
+    passes(plan(2, "quorum", &faults));
+}
+
+#[test]
 fn the_leader_key_does_not_return_to_the_shorter_lease_after_ttl_is_raised() {
     let shape = Shape {
         preset: None,

@@ -124,7 +124,7 @@ pub enum OldStore {
 pub struct Session {
     /// The etcd lease's id.
     pub id: LeaseId,
-    /// The length that etcd granted, which may exceed the one asked for.
+    /// The length that was requested. etcd may keep the lease for longer.
     pub ttl: Duration,
     /// When the last renewal that succeeded was sent.
     pub sent_at: MonoTime,

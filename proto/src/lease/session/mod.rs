@@ -199,6 +199,8 @@ impl Sessions {
             if !matches!(self.phase, Phase::New(_)) {
                 self.phase = Phase::New(self.lease.map(|previous| previous.id));
             }
+            // The HA loop recognises a lease from before a change of `ttl` by its length.
+            let ttl = ttl.min(asked);
             (self.lease, self.asked) = (Some(Session { id, ttl, sent_at }), asked);
             return (None, Pause::NONE);
         }

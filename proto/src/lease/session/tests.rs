@@ -87,3 +87,12 @@ fn a_leaders_keepalive_counts_only_with_the_proof_that_the_key_is_on_its_lease()
         assert_eq!(earned, ours.then_some(second(122)));
     }
 }
+
+#[test]
+fn a_lease_that_etcd_has_lengthened_is_reported_with_the_requested_length() {
+    let mut sessions = Sessions::default();
+    assert_eq!(step(&mut sessions, SHORT, 0, None), Step::Grant(SHORT));
+    sessions.answered(Reply::Granted(LeaseId(1), LONG), second(0));
+    let told = step(&mut sessions, SHORT, 0, None);
+    assert!(matches!(told, Step::Tell(News::Session(s)) if s.ttl == SHORT));
+}

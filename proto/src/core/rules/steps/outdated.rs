@@ -52,7 +52,11 @@ pub fn take_note(cx: &mut Context) {
         .get(&entry.record.owner)
         .is_some_and(is_new);
     let on_disk = known.is_some_and(|known| remembers_later(known, view, epoch));
-    if *progress.first.get_or_insert((epoch, seq)) != (epoch, seq)
+    // A release shows nothing, because its owner may never have corrected `/sync`.
+    let is_renewed_since = |old: (Epoch, u64)| {
+        old.0 != epoch || (old.1 != seq && entry.record.state != RecordState::Released)
+    };
+    if is_renewed_since(*progress.first.get_or_insert((epoch, seq)))
         || leads
         || (is_heard && !on_disk)
     {
@@ -61,14 +65,9 @@ pub fn take_note(cx: &mut Context) {
     // With asynchronous replication `/sync` is absent, which is no sign of a restore.
     let sync = view.sync.modified.unwrap_or(progress.newest.1);
     let went_back = (epoch, sync) < progress.newest || (progress.unproved && on_disk);
-    // Any further change of `/record` shows that a running leader is renewing it, so etcd then
-    // counts as current again. A release shows nothing, because its owner may never have corrected `/sync`.
-    if went_back {
-        let restored = *progress.outdated.get_or_insert((epoch, seq));
-        let is_released = entry.record.state == RecordState::Released && restored.0 == epoch;
-        if restored == (epoch, seq) || is_released {
-            return;
-        }
+    // Once a running leader renews `/record`, etcd counts as current again.
+    if went_back && !is_renewed_since(*progress.outdated.get_or_insert((epoch, seq))) {
+        return;
     }
     (progress.newest, progress.outdated) = ((epoch, sync), None);
 }

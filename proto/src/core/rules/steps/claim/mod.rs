@@ -104,9 +104,9 @@ impl Admitted {
 /// our clock, and a write would not extend it. The next keepalive either renews the lease or finds it gone.
 fn reattach(cx: &mut Context, view: &ClusterView, session: &Session) -> Option<Txn> {
     view.leader.as_ref().filter(|key| key.lease != session.id)?;
-    // Guarantee S2x: the renewal thread may have moved the key to a longer lease that we do not know yet. If the
-    // response to this write were lost, we would rely on that lease while the key expires with the old one.
-    if session.ttl < cx.settings.cluster.timing.ttl() {
+    // Guarantee S2x: the renewal thread may have moved the key to a lease of the new `ttl` that we do not know yet.
+    // If the response to this write were lost, we would rely on that lease while the key expires with the old one.
+    if session.ttl != cx.settings.cluster.timing.ttl() {
         return None;
     }
     transactions::inherit(view, cx.settings).filter(|_| fence::within(cx, session))
