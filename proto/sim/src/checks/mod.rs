@@ -33,6 +33,8 @@ pub struct Checks {
     pub believed_in_pause: BTreeMap<usize, T>,
     /// The first end of a pause that each agent has not read yet.
     pub pause_end_unread: BTreeMap<usize, T>,
+    /// Primaries whose agents read the end of a pause only after the other members had stopped waiting for them.
+    overstayed: BTreeSet<usize>,
     /// A manual promotion reused a timeline number, so the two timelines cannot be distinguished.
     pub twins: bool,
     /// WAL branches that began with a manual promotion, and on which no member has led since.
@@ -99,6 +101,22 @@ impl World {
         for n in 0..self.nodes.len() {
             self.checks.pause_end_unread.entry(n).or_insert(self.now);
         }
+    }
+
+    /// Called before an agent applies a new dynamic configuration.
+    pub fn reads_the_configuration(&mut self, n: usize) {
+        if self.missed_the_end_of_a_pause(n) && self.nodes[n].pg.writable() {
+            self.checks.overstayed.insert(n);
+        } else if self.config.pause {
+            self.checks.overstayed.remove(&n);
+        }
+        self.checks.pause_end_unread.remove(&n);
+    }
+
+    /// Whether a primary that missed the end of a pause has neither stopped nor got a deadline yet.
+    fn overstays(&self, n: usize) -> bool {
+        let guard = self.nodes[n].guard.as_ref();
+        self.checks.overstayed.contains(&n) && guard.is_none_or(|g| g.clock.armed().is_none())
     }
 
     fn excused(&self, n: usize) -> bool {
@@ -177,6 +195,7 @@ impl World {
 
     pub fn became_writable(&mut self, n: usize, how: &str) {
         self.nodes[n].pg.writable_since = Some(self.now);
+        self.checks.overstayed.remove(&n);
         if self.excused(n) {
             return;
         }
@@ -366,7 +385,8 @@ impl World {
         self.checks.longest_pause = self.checks.longest_pause.max(pause);
         // Synchronous mode is in effect if both the primary and etcd have it enabled.
         let strict = self.config.is_synchronous() && self.sync_key().is_active();
-        if !strict || self.checks.forgotten || self.excused(n) || self.is_stranger(n) {
+        let excused = self.excused(n) || self.overstays(n);
+        if !strict || self.checks.forgotten || excused || self.is_stranger(n) {
             return;
         }
         self.commits[commit].strict = true;

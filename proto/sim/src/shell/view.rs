@@ -168,11 +168,12 @@ impl World {
             return;
         }
         let is_first = std::mem::replace(&mut agent.config_seen, seen).is_none();
-        if let Some(document) = view.config.document() {
+        if let Some(document) = view.config.document().cloned() {
+            self.reads_the_configuration(n);
+            let agent = self.agent(n);
             let was_paused = agent.s.cluster.pause;
-            agent.s.cluster = ClusterConfig::parse(document);
-            agent.s.dynamic = document.clone();
-            self.checks.pause_end_unread.remove(&n);
+            agent.s.cluster = ClusterConfig::parse(&document);
+            agent.s.dynamic = document;
             if was_paused || (is_first && self.checks.by_hand.contains_key(&n)) {
                 self.checks.believed_in_pause.insert(n, self.now);
             }
