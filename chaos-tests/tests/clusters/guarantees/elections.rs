@@ -3,7 +3,7 @@
 use super::quorum;
 use crate::networked::{Fixture, scene, scene_with};
 use crate::relay;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use chaos_tests::ports::Ports;
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, SETTLE_LIMIT};
 use chaos_tests::{Builder, cluster_test, disks, session};
@@ -73,7 +73,7 @@ fn without_slots_one_of_two_synchronous_standbys_does_not_lead_alone() {
 }
 
 #[test]
-fn a_standby_that_was_promoted_by_hand_is_not_mistaken_for_the_next_leaders() {
+fn a_standby_that_was_promoted_by_hand_remembers_that_after_a_power_cut() {
     let no_repair =
         json!({ "use_pg_rewind": false, "remove_data_directory_on_diverged_timelines": false });
     let dynamic = json!({ "synchronous_mode": "quorum", "synchronous_mode_strict": true, "postgresql": no_repair });
@@ -82,7 +82,7 @@ fn a_standby_that_was_promoted_by_hand_is_not_mistaken_for_the_next_leaders() {
         scene.member(2)?.sql("SELECT pg_promote(false)").await?;
         scene.lists("node2").await?;
         scene.writes_on(&[0]).await?;
-        // node2 takes the same timeline number, and names node1 as its voter.
+        // node2 takes over, and names node1 as its voter.
         scene.member(0)?.stop_agent()?;
         scene.lists("node1").await?;
         let recovers = "SELECT pg_is_in_recovery()::text";
@@ -91,6 +91,9 @@ fn a_standby_that_was_promoted_by_hand_is_not_mistaken_for_the_next_leaders() {
         scene.member(2)?.start()?;
         scene.member(0)?.start()?;
         scene.does_not_lead(2, Duration::from_secs(20)).await?;
+        let file = std::fs::read(scene.member(2)?.data_dir().join("garden.cluster"))?;
+        let known: Value = serde_json::from_slice(&file)?;
+        ensure!(known["by_hand"] == 2, "the promotion is forgotten: {known}");
         scene.member(0)?.check_until("/primary", 200).await
     });
 }
