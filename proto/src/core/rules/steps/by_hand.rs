@@ -9,7 +9,7 @@ use crate::core::seen::DataDir;
 use crate::wal::Timeline;
 
 /// Updates [`Memory::by_hand`](crate::core::seen::Memory::by_hand). The disk's copy does not suffice, because it is
-/// written anew after a rewind, even one that has failed.
+/// written again after a rewind, even one that has failed.
 pub fn take_note(cx: &mut Context) {
     if cx.seen.postgres.data_dir == DataDir::Initialised {
         cx.memory.by_hand = timeline(cx);
