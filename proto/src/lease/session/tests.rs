@@ -93,6 +93,6 @@ fn a_lease_that_etcd_has_lengthened_is_reported_with_the_requested_length() {
     let mut sessions = Sessions::default();
     assert_eq!(step(&mut sessions, SHORT, 0, None), Step::Grant(SHORT));
     sessions.answered(Reply::Granted(LeaseId(1), LONG), second(0));
-    let told = step(&mut sessions, SHORT, 0, None);
-    assert!(matches!(told, Step::Tell(News::Session(s)) if s.ttl == SHORT));
+    let next = step(&mut sessions, SHORT, 0, None);
+    assert!(matches!(next, Step::Tell(News::Session(s)) if s.ttl == SHORT));
 }
