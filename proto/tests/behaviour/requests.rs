@@ -413,6 +413,20 @@ fn primary_stop_timeout_bounds_the_stop_of_an_agent() {
     }
 }
 
+#[test]
+fn a_stopping_agent_waits_for_its_first_check_of_postgres_but_not_for_ever() {
+    let rule = |age: u64| {
+        let stops = scene("node2", json!({}), json!({})).with(|scene| {
+            scene.o.requests.shutdown = true;
+            scene.o.postgres = Default::default();
+            scene.m.began = Some(NOW - Duration::from_secs(age));
+        });
+        stops.decide().0.reason
+    };
+    assert_eq!(rule(8), proto::core::Reason::NotLookedYet);
+    assert_eq!(rule(10), proto::core::Reason::ShutdownDone);
+}
+
 // --- requests that cannot be started ---
 
 /// The leader's restart takes minutes, and the caller's request would time out long before it ends.

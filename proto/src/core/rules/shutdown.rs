@@ -18,6 +18,10 @@ use std::time::Duration;
 /// commits hang no longer than this).
 const LEAVE_SYNC_LIMIT: Duration = Duration::from_secs(4);
 
+/// How long after its start the agent waits for its first check of PostgreSQL. A check takes at most 8 s, even if the
+/// disk hangs.
+const FIRST_CHECK_LIMIT: Duration = Duration::from_secs(10);
+
 /// Stops PostgreSQL cleanly and releases the lock. During a pause both are left as they are.
 pub fn shutdown(cx: &mut Context) -> Reason {
     cx.probe(Duration::from_millis(100));
@@ -67,10 +71,16 @@ pub fn shutdown(cx: &mut Context) -> Reason {
         });
         return Reason::ShutdownStop;
     }
-    if cx.seen.postgres.process == Process::Orphans {
-        return Reason::Orphans;
+    let first_check = cx.memory.began.unwrap_or(cx.seen.now) + FIRST_CHECK_LIMIT;
+    match cx.seen.postgres.process {
+        Process::Orphans => Reason::Orphans,
+        // Guarantees S2, S10: an agent that has just started does not know yet whether a primary runs.
+        Process::Unknown if cx.seen.now < first_check => {
+            cx.wake(first_check);
+            Reason::NotLookedYet
+        }
+        _ => release_and_exit(cx),
     }
-    release_and_exit(cx)
 }
 
 /// Prepares the stop of the leader, if a standby can take over. Guarantee S2: the
