@@ -224,6 +224,8 @@ impl World {
                 // The choice was made when the lock was taken, which may be long before the promotion.
                 && self.checks.taken_at > self.checks.changed_at + REACTION
                 && self.answers_rest(m)
+                // A server that hangs is replaced (L14).
+                && !self.hangs(m)
                 && pg.run == Run::Starting
                 && pg.busy_until > self.now
         };
