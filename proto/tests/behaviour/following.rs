@@ -33,6 +33,27 @@ fn a_cascade_whose_source_is_unknown_follows_the_leader() {
     assert_eq!(to(json!({"replicatefrom": "node2"})), follows("node1"));
 }
 
+/// The other standby may be on the leader's timeline of the same number.
+#[test]
+fn a_timeline_from_a_promotion_by_hand_is_compared_before_it_follows_another_standby() {
+    let cascade = |by_hand: Option<Timeline>| {
+        let scene = scene("node2", json!({}), json!({"replicatefrom": "node3"}));
+        scene.with(|scene| {
+            scene.m.by_hand = by_hand;
+            scene.o.postgres.wal_epoch = Epoch(1);
+            scene.o.postgres.conf.as_mut().expect("given").upstream = Upstream::None;
+            if let Sql::Sample(sample) = &mut scene.o.postgres.sql {
+                sample.receiver = None;
+            }
+        })
+    };
+    assert_eq!(cascade(None).job().0, "change-upstream");
+    assert_eq!(
+        cascade(Some(Timeline(1))).job(),
+        ("check-lineage".into(), None)
+    );
+}
+
 /// Otherwise both would be shown as streaming, and neither would ever get WAL.
 #[test]
 fn standbys_that_name_each_other_follow_the_leader() {

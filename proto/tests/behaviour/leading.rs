@@ -278,8 +278,10 @@ fn a_standby_whose_pre_promote_failed_keeps_serving_reads() {
 /// A standby that was restarted replays its own WAL, and does not know yet whether it is ahead of the leader.
 #[test]
 fn a_standby_connects_to_no_new_leader_before_it_knows_its_own_wal() {
-    let follows_node1 = |replays: bool| {
+    let follows_node1 = |replays: bool, is_primary: bool, by_hand: bool| {
+        let (key, not_promoted) = member("node1", "replica");
         let (_, job) = scene("node2", json!({}), json!({}))
+            .key(&key, Some(&not_promoted))
             .with(|scene| {
                 scene.remember("source_set", true);
                 if let Sql::Sample(sample) = &mut scene.o.postgres.sql {
@@ -289,7 +291,8 @@ fn a_standby_connects_to_no_new_leader_before_it_knows_its_own_wal() {
                 }
                 scene.o.postgres.conf.get_or_insert_default().upstream = Upstream::None;
                 let status = PeerStatus {
-                    is_primary: true,
+                    is_primary,
+                    by_hand,
                     position: Lsn(100),
                     timeline: Some(Timeline(1)),
                     ..PeerStatus::default()
@@ -304,8 +307,11 @@ fn a_standby_connects_to_no_new_leader_before_it_knows_its_own_wal() {
             .job();
         matches!(job, Some(Job::Follow { follow }) if follow == follows("node1"))
     };
-    assert!(follows_node1(false));
-    assert!(!follows_node1(true));
+    assert!(follows_node1(false, false, false));
+    assert!(!follows_node1(true, false, false));
+    // Equal timeline numbers suffice only if the history cannot be compared yet, and a leader has reserved the number.
+    assert!(!follows_node1(false, true, false));
+    assert!(!follows_node1(false, false, true));
 }
 
 #[test]

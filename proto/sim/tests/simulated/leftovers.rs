@@ -220,3 +220,24 @@ fn the_leader_key_does_not_return_to_the_shorter_lease_after_ttl_is_raised() {
         with_seeds(10, Plan::written(shape.clone(), &faults), |_| true);
     }
 }
+
+#[test]
+fn a_member_that_was_promoted_by_hand_is_compared_with_a_leader_of_the_same_timeline_number() {
+    let faults = [(Isolate, 0, 0, 47_000), (PromotedByHand, 0, 14_500, 1)];
+    let mut plan = plan(2, "quorum", &faults);
+    plan.shape.strict = true;
+    passes(plan);
+}
+
+#[test]
+fn an_agent_that_is_stopped_as_it_starts_does_not_overlook_the_primary_from_a_pause() {
+    let faults = [
+        (Pause, 0, 0, 4_000),
+        (Shutdown, 0, 2_000, 3_000),
+        (Shutdown, 0, 5_001, 47_000),
+    ];
+    let mut plan = plan(3, "quorum", &faults);
+    // After the agent's start, and before its first check of PostgreSQL.
+    plan.faults[2].at += 1;
+    passes(plan);
+}

@@ -1,8 +1,7 @@
 //! Rejoining a leader. [`remedy`] decides what happens to the data directory; this module carries it out.
 
 use super::context::Context;
-use super::steps::archive;
-use super::steps::{outdated, peers, stop, upstream, withdraw};
+use super::steps::{archive, by_hand, outdated, peers, stop, upstream, withdraw};
 use crate::core::decision::{Action, LogLevel};
 use crate::core::judge::lag;
 use crate::core::judge::remedy::{self, Remedy, divergence};
@@ -10,8 +9,8 @@ use crate::core::judge::tenure::Lock;
 use crate::core::reason::{Cause, Reason};
 use crate::core::rules::steps::upstream::Source;
 use crate::core::seen::{
-    ControlState, Job, Lineage, Receiver, RewindState, Sql, SqlSample, StopMode, StopReason, Task,
-    TaskResult, Upstream,
+    ControlState, Job, Lineage, PeerStatus, Receiver, RewindState, Sql, SqlSample, StopMode,
+    StopReason, Task, TaskResult, Upstream,
 };
 
 use crate::ids::MemberName;
@@ -306,11 +305,8 @@ pub fn may_be_ahead(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -
         }
         return wait;
     }
-    if has_told_as_much(cx, leader, sample) {
-        cx.memory.rejoin.compared(false);
-        return None;
-    }
-    if runs_as_primary(cx, leader) {
+    let status = recent_status(cx, leader);
+    if runs_as_primary(cx, leader) || status.is_some_and(|status| status.is_primary) {
         cx.memory.rejoin.doubt();
         let lineage = lineage(cx, leader);
         match remedy(cx, lineage) {
@@ -319,6 +315,9 @@ pub fn may_be_ahead(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -
             Remedy::Undecided => {}
             found => return carry_out(cx, leader, found),
         }
+    } else if status.is_some_and(|status| has_our_wal(cx, status, sample)) {
+        cx.memory.rejoin.compared(false);
+        return None;
     } else {
         peers::poll(cx, &peers::only(leader), peers::FIRST_RESULTS);
     }
@@ -334,17 +333,20 @@ fn is_on_the_leaders_timeline(cx: &Context, leader: &MemberName, receiver: &Rece
         && runs_as_primary(cx, leader)
 }
 
-/// Whether the leader has just reported a position that is at or beyond the end of our WAL. An old
-/// response does not count, because that member may have been rewound since.
-fn has_told_as_much(cx: &Context, leader: &MemberName, sample: &SqlSample) -> bool {
+/// What the leader has just reported. An old response does not count, because that member may have been rewound since.
+fn recent_status<'a>(cx: &Context<'a>, leader: &MemberName) -> Option<&'a PeerStatus> {
     let since = cx.seen.now - peers::FRESH;
-    let answer = peers::received_from(cx, leader, since).filter(|a| a.tells_since(since));
-    let told = answer.and_then(|a| a.status.as_ref());
-    told.is_some_and(|status| {
-        let same = status.timeline.is_some() && status.timeline == sample.timeline;
-        // While we replay local WAL, our position is only a lower bound.
-        same && !sample.lower_bound && status.position >= lag::position(sample)
-    })
+    let answer = peers::received_from(cx, leader, since).filter(|a| a.tells_since(since))?;
+    answer.status.as_ref()
+}
+
+/// Whether a leader that is not promoted yet is at or beyond the end of our WAL. Its timeline history cannot be compared
+/// yet, so this relies on timeline numbers, which a promotion by hand can repeat.
+fn has_our_wal(cx: &Context, status: &PeerStatus, sample: &SqlSample) -> bool {
+    let reserved = !status.by_hand && !by_hand::applies(cx);
+    let same = reserved && status.timeline.is_some() && status.timeline == sample.timeline;
+    // While we replay local WAL, our position is only a lower bound.
+    same && !sample.lower_bound && status.position >= lag::position(sample)
 }
 
 fn runs_as_primary(cx: &Context, member: &MemberName) -> bool {

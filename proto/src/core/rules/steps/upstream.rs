@@ -1,6 +1,7 @@
 //! Chooses the servers from which a standby streams, rewinds and clones. Every job that sets an upstream is ordered
 //! here, so that none can connect a standby to a leader with which it has not been compared (guarantees S3, S18).
 
+use super::by_hand;
 use crate::config::{StandbyCluster, Tags};
 use crate::core::judge::cascade;
 use crate::core::judge::election::is_near;
@@ -42,12 +43,14 @@ pub fn take_note(cx: &mut Context) {
 }
 
 /// Whether our WAL must be compared with the leader's before we connect to [`target`]. No commit waits for a running
-/// standby of another standby, nor for a member of a standby cluster.
+/// standby of another standby, nor for a member of a standby cluster. A timeline from a promotion by hand is always
+/// compared, because streaming ends the memory of that promotion.
 pub fn needs_comparison(cx: &Context, leader: &MemberName) -> bool {
     let (current, target) = (cx.seen.postgres.upstream(), target(cx, leader));
     let is_leader = |to: &Upstream| matches!(to, Upstream::Member { name, .. } if name == leader);
     cx.settings.cluster.standby_cluster.is_none()
         && match cx.alive() {
+            true if by_hand::applies(cx) => target.streams() && *current != target,
             true => is_leader(&target) && !is_leader(current),
             false => *current != target || cx.memory.rejoin.state() != RewindState::Initial,
         }
