@@ -212,23 +212,7 @@ impl World {
         let lost = last
             .filter(|c| !self.node_holds(n, (c.branch, c.lsn)))
             .map(|c| c.node);
-        let recovers = |m: usize| {
-            let reached = self.net.both(Plane::Agent, n, m) && self.net.both(Plane::Etcd, m, ETCD);
-            let pg = &self.nodes[m].pg;
-            // The leader needs a moment to publish its state.
-            reached
-                && self
-                    .store
-                    .get(&format!("members/{}", self.names[m]))
-                    .is_some()
-                // The choice was made when the lock was taken, which may be long before the promotion.
-                && self.checks.taken_at > self.checks.changed_at + REACTION
-                && self.answers_rest(m)
-                // A server that hangs is replaced (L14).
-                && !self.hangs(m)
-                && pg.run == Run::Starting
-                && pg.busy_until > self.now
-        };
+        let recovers = |m: usize| self.is_seen_recovering(m, n);
         let is_ready = |m: usize| {
             let theirs = &self.nodes[m].disk;
             let standby =
@@ -259,5 +243,24 @@ impl World {
         } else if backlog && all_may_lead && (0..self.nodes.len()).any(is_ready) {
             self.fail("backlog: the promoted standby has yet to replay what another has replayed");
         }
+    }
+
+    /// Whether member `n` could know, when it took the lock, that the server of `m` was recovering.
+    fn is_seen_recovering(&self, m: usize, n: usize) -> bool {
+        let reached = self.net.both(Plane::Agent, n, m) && self.net.both(Plane::Etcd, m, ETCD);
+        let pg = &self.nodes[m].pg;
+        // The leader needs a moment to publish its state.
+        reached
+                && self
+                    .store
+                    .get(&format!("members/{}", self.names[m]))
+                    .is_some()
+                // The choice was made when the lock was taken, which may be long before the promotion.
+                && self.checks.taken_at > self.checks.changed_at + REACTION
+                && self.answers_rest(m)
+                // A server that hangs is replaced (L14).
+                && !self.hangs(m)
+                && pg.run == Run::Starting
+                && pg.busy_until > self.now
     }
 }
