@@ -461,7 +461,8 @@ mod tests {
     #[test]
     fn an_old_position_of_the_leader_does_not_replace_the_comparison() {
         let connects = |age: u64| {
-            let mut scene = candidate(json!({}));
+            let not_promoted = json!({"conn_url": "postgres://a:5432/postgres", "role": "replica"});
+            let mut scene = candidate(json!({})).key("members/a", &not_promoted.to_string());
             scene.settings = settings("b", json!({}));
             scene.seen.guardian.armed = None;
             scene.seen.postgres.conf.get_or_insert_default().as_primary = false;
