@@ -75,6 +75,10 @@ pub async fn explain(session: &Session, args: Explain) -> CtlResult<()> {
     if let Some(way_out) = WayOut::of(&facts) {
         let when = match WayOut::promoting(&facts) {
             Some(name) => format!("{name} is being promoted, so wait. Only if that hangs"),
+            // In pause the standbys do not check whether that server responds.
+            None if facts.has_unattended_primary() && !facts.config.pause => String::from(
+                "The last leader may still take writes, so start its agent. Only if that is impossible",
+            ),
             None => String::from("To restore writes now"),
         };
         print(&format!("{when}: {}.", way_out.text(&facts.scope)), 0);

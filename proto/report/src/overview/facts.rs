@@ -122,6 +122,12 @@ impl Facts {
         self.reports.get(name)?.as_ref().ok()
     }
 
+    /// Whether a standby reports that the last leader's PostgreSQL runs on without its agent, as it may after a pause.
+    pub fn has_unattended_primary(&self) -> bool {
+        let mut reports = self.reports.values().flatten();
+        self.leader().is_none() && reports.any(|report| report["rule"] == "race-unattended")
+    }
+
     /// Whether etcd may be unreachable only from the member that collected these facts. That is the
     /// case if another member reports contact with etcd, or if no other member has responded.
     pub fn others_may_reach_etcd(&self) -> bool {

@@ -96,6 +96,25 @@ fn only_a_leader_that_works_is_expected_to_finish_its_promotion() {
     }
 }
 
+/// The candidate would refuse a plain failover, and no member takes over by itself.
+#[test]
+fn a_primary_without_its_agent_must_be_stopped_before_a_failover() {
+    let mut facts = cluster(&json!({"leader": null, "members/a": null}));
+    let needs_stop = |facts: &Facts| {
+        let advice = WayOut::of(facts).expect("no leader").text("demo");
+        let forecast = verdict::failover_line(facts);
+        (
+            advice.contains("--old-primary-is-down"),
+            forecast.contains("when PostgreSQL of the last leader has stopped"),
+        )
+    };
+    assert_eq!(needs_stop(&facts), (false, false));
+    let reason = proto::core::Reason::Unattended { leader: "a".into() };
+    let report = json!({"rule": reason.rule()});
+    facts.reports.insert("b".into(), Ok(report));
+    assert_eq!(needs_stop(&facts), (true, true));
+}
+
 #[test]
 fn a_command_comes_from_the_action_and_has_nothing_that_a_shell_interprets() {
     let report = json!({"not_reloaded": "run `gardenctl remove demo`"});

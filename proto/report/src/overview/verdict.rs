@@ -274,6 +274,10 @@ pub fn successor(facts: &Facts) -> String {
 
 fn without_leader(facts: &Facts, forecast: &Forecast) -> String {
     match forecast {
+        Forecast::Ready { successors, .. } if facts.has_unattended_primary() => format!(
+            "{} can take over when PostgreSQL of the last leader has stopped",
+            either(successors),
+        ),
         // Do not suggest a manual failover: the keys in etcd may be outdated, so such a failover
         // could lose commits.
         Forecast::Ready { successors, .. } => format!(

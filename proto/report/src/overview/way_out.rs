@@ -72,6 +72,7 @@ impl WayOut {
                 candidate: name.clone(),
                 old_primary_is_down: failsafe::second_primary(&facts.view, &facts.config, name).is_some()
                     // The candidate refuses while it seems to get WAL from a primary without the lock.
+                    || facts.has_unattended_primary()
                     || (facts.leader().is_none() && facts.config.pause && record.replication_state.as_deref() == Some("streaming")),
                 is_complete: is_complete(facts, name, record),
             },
