@@ -10,9 +10,9 @@ use crate::reports::members;
 use crate::{say, sayn};
 use garden_client::http::{HttpError, HttpResponse};
 use garden_config::value::python_repr;
-use garden_report::overview::differences;
-
+use garden_report::overview::{WayOut, differences};
 use garden_report::rest::json::to_text;
+use garden_report::rest::live::SILENT;
 use garden_report::rest::stamp::Stamp;
 use proto::config::Tags;
 use proto::core::judge::failsafe;
@@ -123,10 +123,9 @@ pub async fn failover(session: &Session, args: Failover) -> CtlResult<()> {
     if asynchronous && !force && !confirm(&question)? {
         return declined("Aborting failover");
     }
-    if cluster.view.sync.quorum > 0 && cluster.leader().is_none() {
+    if may_lose_synchronous_commits(&cluster, name) {
         tracing::warn!(
-            "this failover may lose the last commits, because another standby may have WAL that {name} lacks; an automatic \
-             failover would lose no commits"
+            "this failover may lose the last commits, because another member may have WAL that {name} lacks"
         );
     }
     let request = OperatorRequest {
@@ -141,6 +140,20 @@ pub async fn failover(session: &Session, args: Failover) -> CtlResult<()> {
         refuse_second_primary(&cluster, &request)?;
     }
     go(session, &cluster, request, force).await
+}
+
+/// A working leader hands over all its WAL. Without one, only the candidate that `explain` names can be known to be complete.
+fn may_lose_synchronous_commits(cluster: &Cluster, name: &str) -> bool {
+    let loses = match WayOut::of(&cluster.facts()) {
+        None => false,
+        Some(WayOut::Failover {
+            candidate,
+            is_complete,
+            ..
+        }) => !is_complete || candidate.as_str() != name,
+        Some(_) => true,
+    };
+    loses && cluster.config.is_synchronous()
 }
 
 /// Refuses a failover without the leader's cooperation if it could leave two primaries. The
@@ -395,7 +408,8 @@ fn confirm_request(cluster: &Cluster, request: &OperatorRequest) -> CtlResult<()
     })
 }
 
-/// Sends the request to the leader's agent or, if there is no leader, to the candidate's agent.
+/// Sends the request to the leader's agent or, if there is no leader, to the candidate's agent. A failover does not wait
+/// for a leader that does not respond, unless only that leader can rule out a second primary.
 async fn ask(
     session: &Session,
     cluster: &Cluster,
@@ -405,7 +419,15 @@ async fn ask(
         .candidate
         .as_deref()
         .and_then(|name| cluster.member(name));
-    let Some((_, record)) = cluster.leader_member().or(candidate) else {
+    let is_bypassed = |record: &MemberRecord| {
+        request.kind == Kind::Failover
+            && record.state.as_deref() == Some(SILENT)
+            && refuse_second_primary(cluster, request).is_ok()
+    };
+    let leader = cluster
+        .leader_member()
+        .filter(|(_, record)| !is_bypassed(record));
+    let Some((_, record)) = leader.or(candidate) else {
         return Err(HttpError::Url(String::new()));
     };
     let mut body = Map::new();

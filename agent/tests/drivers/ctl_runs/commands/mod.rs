@@ -242,6 +242,38 @@ async fn a_switchover_is_written_to_etcd_when_no_agent_answers() {
     assert_eq!(key.as_deref(), Some(r#"{"leader":"gd-a","member":"gd-b"}"#));
 }
 
+/// A cluster whose leader still has its keys, but does not respond.
+async fn with_lost_leader(config: &str) -> Stage {
+    let stage = Stage::start().await;
+    let nobody = etcd::free_port();
+    let lost = format!(
+        r#"{{"conn_url":"postgres://192.0.2.11:5432/postgres","api_url":"http://127.0.0.1:{nobody}/patroni","state":"running","role":"primary","timeline":5}}"#
+    );
+    let changes = [("members/gd-a", lost.as_str()), ("config", config)];
+    stage.put(&stage.usual_but(&changes)).await;
+    stage
+}
+
+#[tokio::test]
+async fn a_failover_from_a_lost_leader_is_requested_from_the_candidate() {
+    let stage = with_lost_leader("{}").await;
+    let done = r#"Successfully failed over to "gd-b""#;
+    stage.agents.answer("gd-b", "POST /failover", 200, done);
+    let outcome = stage.gardenctl(&["failover", "--force", "--candidate", "gd-b"], "");
+    assert!(outcome.stdout.contains(done), "{outcome:?}");
+    assert_eq!(stage.value("failover").await, None);
+}
+
+#[tokio::test]
+async fn a_forced_failover_from_a_lost_leader_warns_only_if_commits_may_be_lost() {
+    let stage = with_lost_leader(r#"{"synchronous_mode":true}"#).await;
+    for (candidate, warns) in [("gd-b", false), ("gd-c", true)] {
+        let outcome = stage.gardenctl(&["failover", "--force", "--candidate", candidate], "");
+        let warned = outcome.stderr.contains("may lose the last commits");
+        assert_eq!(warned, warns, "{outcome:?}");
+    }
+}
+
 #[tokio::test]
 async fn edit_config_does_not_overwrite_a_concurrent_change() {
     let stage = usual().await;
