@@ -6,7 +6,7 @@ use super::super::network::{ETCD, Plane};
 use super::super::postgres::Run;
 use super::super::world::World;
 use proto::core::seen::DataDir;
-use proto::dcs::RecordState;
+use proto::dcs::{LeaseRecord, RecordState};
 
 /// Whether the fault disables a machine or a link completely, or does not hinder commits. While any other fault lasts,
 /// a leader may be alive and unable to commit.
@@ -178,8 +178,22 @@ impl World {
         !self.nodes[n].tags.nofailover()
             && self.nodes[n].watchdog_failed == 0
             && !self.is_unknown_to_the_leader(n)
+            && !self.waits_a_week(n)
             && !(0..self.nodes.len()).any(ahead)
             && has_everything
+    }
+
+    /// Whether the member runs version 0.1.0, and a fault came before the leader could end its quiet record
+    /// (`docs/upgrading.md`).
+    pub fn waits_a_week(&self, n: usize) -> bool {
+        let is_quiet = |r: LeaseRecord| r.challenge_ms.is_some() && r.challenger.is_none();
+        let is_interrupted = |downgrade: &Fault| {
+            let soon = |fault: &Fault| fault.at > downgrade.at && fault.at < downgrade.at + 5 * SEC;
+            downgrade.kind == Kind::Patroni && self.faults.iter().any(soon)
+        };
+        self.nodes[n].first_version
+            && self.record().is_some_and(is_quiet)
+            && self.faults.iter().any(is_interrupted)
     }
 
     fn votes_needed(&self) -> usize {
