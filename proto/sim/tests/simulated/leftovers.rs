@@ -241,3 +241,20 @@ fn an_agent_that_is_stopped_as_it_starts_does_not_overlook_the_primary_from_a_pa
     plan.faults[2].at += 1;
     passes(plan);
 }
+
+#[test]
+fn a_switchover_request_from_a_backup_of_etcd_is_not_executed() {
+    for native in [false, true] {
+        let shape = Shape {
+            preset: None,
+            native,
+            ..Shape::of(&DEFAULTS, 3, "off")
+        };
+        let faults = [
+            (EtcdDown, 0, 0, 22_000),
+            (SwitchoverTo, 1, 100, 1_600),
+            (EtcdRestored, 0, 800, 43_600),
+        ];
+        passes(Plan::written(shape, &faults));
+    }
+}

@@ -2,7 +2,7 @@
 
 use crate::core::judge::tenure::Lock;
 use crate::core::rules::context::Context;
-use crate::dcs::FailoverRecord;
+use crate::dcs::{ClusterView, FailoverRecord};
 use std::time::Duration;
 
 /// A leader that has not seen etcd for this long cannot tell whether the caller still waits. The worst case: a request
@@ -13,11 +13,14 @@ const UNSEEN_LIMIT: Duration = Duration::from_secs(15);
 /// wait for a lease and the wait after a loss of etcd.
 const UNSERVED_TTLS: u32 = 4;
 
+const FROM_BACKUP: &str = "it comes from a backup of etcd";
+
 /// The request that has expired, with the reason for its caller. Must be called in every decision.
 pub fn expired<'a>(cx: &mut Context<'a>) -> Option<(&'a FailoverRecord, String)> {
     let read_at = *cx.memory.leader_request.read_at.get_or_insert(cx.seen.now);
     let (view, now) = (cx.view().filter(|_| cx.seen.dcs.confirmed)?, cx.seen.now);
     cx.memory.leader_request.read_at = Some(now);
+    let restored = is_restored(cx, view);
     let request = view
         .failover
         .as_ref()
@@ -27,6 +30,9 @@ pub fn expired<'a>(cx: &mut Context<'a>) -> Option<(&'a FailoverRecord, String)>
     let prepared =
         request.is_switchover() && cx.memory.awaits_switchover() && cx.seen.job.is_none();
     let why = match cx.lock {
+        Lock::Mine(_) | Lock::Inherited if restored => FROM_BACKUP.to_owned(),
+        // An operator's new request names a member that has read this etcd already. Others may read it later.
+        Lock::Free if restored && cx.is_named() => FROM_BACKUP.to_owned(),
         // The rules for a crash know better whether a failover would lose commits.
         Lock::Mine(_) if prepared && cx.is_closed() => {
             String::from("the primary has failed during the preparation")
@@ -52,6 +58,23 @@ pub fn expired<'a>(cx: &mut Context<'a>) -> Option<(&'a FailoverRecord, String)>
         _ => return None,
     };
     Some((request, format!("the request has expired, because {why}")))
+}
+
+/// Whether a new watch has shown a request that is older than what we had read before, and that we were not serving. The
+/// worst case: a request that reaches a restored or emptied etcd before this member does is refused, too.
+fn is_restored(cx: &mut Context, view: &ClusterView) -> bool {
+    let (known, watch) = (&mut cx.memory.leader_request, cx.seen.dcs.watching_since);
+    let request = view.failover.as_ref().map(|request| request.modified);
+    let before = known.read.replace((watch, view.revision, request));
+    if before.is_some_and(|(earlier, revision, pending)| {
+        earlier != watch && request != pending && request <= Some(revision)
+    }) {
+        known.restored = request;
+    }
+    known
+        .restored
+        .take_if(|restored| Some(*restored) != request);
+    known.restored.is_some()
 }
 
 /// For how long we lacked etcd before we found this request, if that was too long and we have not begun to serve it.
