@@ -427,6 +427,26 @@ fn a_stopping_agent_waits_for_its_first_check_of_postgres_but_not_for_ever() {
     assert_eq!(rule(10), proto::core::Reason::ShutdownDone);
 }
 
+/// The leader's own writes enter its view ahead of the watch, so a new request may be older than that view.
+#[test]
+fn only_a_revision_that_has_gone_back_shows_a_request_from_a_backup() {
+    let is_refused = |before: Option<i64>| {
+        let scene = asked(SWITCHOVER, json!({})).with(|scene| {
+            scene.m.leader_request.read = Some((before.map(Revision), None));
+        });
+        let refusal = scene.decide().1.leader_request.refused;
+        refusal.is_some_and(|refusal| refusal.why.contains("backup"))
+    };
+    let revision = asked(SWITCHOVER, json!({}))
+        .seen()
+        .dcs
+        .view
+        .expect("given")
+        .revision;
+    assert!(!is_refused(Some(revision.0)));
+    assert!(is_refused(Some(revision.0 + 1)) && is_refused(None));
+}
+
 // --- requests that cannot be started ---
 
 /// The leader's restart takes minutes, and the caller's request would time out long before it ends.

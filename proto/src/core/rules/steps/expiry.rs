@@ -18,6 +18,9 @@ const FROM_BACKUP: &str = "it comes from a backup of etcd";
 /// The request that has expired, with the reason for its caller. Must be called in every decision.
 pub fn expired<'a>(cx: &mut Context<'a>) -> Option<(&'a FailoverRecord, String)> {
     let read_at = *cx.memory.leader_request.read_at.get_or_insert(cx.seen.now);
+    if let (None, Some((revision, _))) = (cx.view(), &mut cx.memory.leader_request.read) {
+        *revision = None;
+    }
     let (view, now) = (cx.view().filter(|_| cx.seen.dcs.confirmed)?, cx.seen.now);
     cx.memory.leader_request.read_at = Some(now);
     let restored = is_restored(cx, view);
@@ -60,20 +63,18 @@ pub fn expired<'a>(cx: &mut Context<'a>) -> Option<(&'a FailoverRecord, String)>
     Some((request, format!("the request has expired, because {why}")))
 }
 
-/// Whether a new watch has shown a request that is older than what we had read before, and that we were not serving. The
-/// worst case: a request that reaches a restored or emptied etcd before this member does is refused, too.
+/// Whether the request came with a replaced or restored etcd, and is not the one that we were serving. The worst case: a
+/// request that reaches such an etcd before this member does is refused, too.
 fn is_restored(cx: &mut Context, view: &ClusterView) -> bool {
-    let (known, watch) = (&mut cx.memory.leader_request, cx.seen.dcs.watching_since);
+    let known = &mut cx.memory.leader_request;
     let request = view.failover.as_ref().map(|request| request.modified);
-    let before = known.read.replace((watch, view.revision, request));
-    if before.is_some_and(|(earlier, revision, pending)| {
-        earlier != watch && request != pending && request <= Some(revision)
-    }) {
+    if let Some((before, pending)) = known.read.replace((Some(view.revision), request))
+        && before.is_none_or(|before| view.revision < before)
+        && request != pending
+    {
         known.restored = request;
     }
-    known
-        .restored
-        .take_if(|restored| Some(*restored) != request);
+    known.restored = known.restored.filter(|_| known.restored == request);
     known.restored.is_some()
 }
 

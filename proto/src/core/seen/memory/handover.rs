@@ -59,9 +59,9 @@ pub struct LeaderRequest {
     /// The revision of a request that this leader has found after a long time without etcd, and that time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unseen: Option<(Revision, Duration)>,
-    /// The start of the watch, the revision of etcd, and the revision of `/failover`, as of `read_at`.
+    /// The revisions of etcd and of `/failover` as of `read_at`. The first is `None` if etcd was replaced since.
     #[serde(rename = "request_read", skip_serializing_if = "Option::is_none")]
-    pub read: Option<(Option<MonoTime>, Revision, Option<Revision>)>,
+    pub read: Option<(Option<Revision>, Option<Revision>)>,
     /// The revision of a request that a restore of etcd has brought back.
     #[serde(rename = "request_restored", skip_serializing_if = "Option::is_none")]
     pub restored: Option<Revision>,
