@@ -237,12 +237,19 @@ impl World {
             self.fail("diverged leader: a member that has reported its divergence is promoted");
         } else if lost.is_some_and(recovers)
             && lost.is_some_and(|m| self.checks.taken_from.as_ref() == Some(&self.names[m]))
-            && nanos(self.config.primary_start_timeout) > self.conditions.checkpoint
+            && self.recovery_had_time_left()
         {
             self.fail("hasty failover: commits are lost while the last leader recovers");
         } else if backlog && all_may_lead && (0..self.nodes.len()).any(is_ready) {
             self.fail("backlog: the promoted standby has yet to replay what another has replayed");
         }
+    }
+
+    /// The election waits for a recovery for `primary_start_timeout`, counted from when the lock became free.
+    fn recovery_had_time_left(&self) -> bool {
+        let limit = nanos(self.config.primary_start_timeout);
+        let free_at = self.checks.acked_at + self.shortest_takeover_wait();
+        limit > self.conditions.checkpoint && self.checks.taken_at < free_at + limit
     }
 
     /// Whether member `n` could know, when it took the lock, that the server of `m` was recovering.
