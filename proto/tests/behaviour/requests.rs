@@ -415,16 +415,20 @@ fn primary_stop_timeout_bounds_the_stop_of_an_agent() {
 
 #[test]
 fn a_stopping_agent_waits_for_its_first_check_of_postgres_but_not_for_ever() {
-    let rule = |age: u64| {
+    let rule = |has_checked: bool| {
         let stops = scene("node2", json!({}), json!({})).with(|scene| {
             scene.o.requests.shutdown = true;
+            // A check on a disk that hangs ends without finding the process.
             scene.o.postgres = Default::default();
-            scene.m.began = Some(NOW - Duration::from_secs(age));
+            if has_checked {
+                scene.o.postgres.sql_at = NOW;
+            }
+            scene.m.began = Some(NOW - Duration::from_secs(60));
         });
         stops.decide().0.reason
     };
-    assert_eq!(rule(8), proto::core::Reason::NotLookedYet);
-    assert_eq!(rule(10), proto::core::Reason::ShutdownDone);
+    assert_eq!(rule(false), proto::core::Reason::NotLookedYet);
+    assert_eq!(rule(true), proto::core::Reason::ShutdownDone);
 }
 
 /// The leader's own writes enter its view ahead of the watch, so a new request may be older than that view.

@@ -111,6 +111,22 @@ fn an_invalid_switchover_does_not_end_the_wait_for_a_recovering_leader() {
 }
 
 #[test]
+fn a_distant_leader_that_recovers_is_heard_although_its_key_predates_the_reboot() {
+    let faults = [
+        (EtcdDown, 0, 0, 67_350),
+        (Isolate, 0, 2_200, 10_530),
+        (PowerLoss, 0, 14_370, 8_690),
+    ];
+    let mut plan = plan(2, "off", &faults);
+    plan.conditions.checkpoint = 19 * SEC;
+    plan.conditions.distant = Some((plan.faults[1].node, 300 * MS));
+    passes(plan.clone());
+    // The worst case: the leader is lost for good, and the standby waits for one response.
+    plan.faults[2].lasts = 200 * SEC;
+    with_seeds(10, plan, |outcome| outcome.pause < 85 * SEC);
+}
+
+#[test]
 fn a_leader_key_without_a_lease_does_not_outlast_its_owner() {
     let faults = [
         (CutAfterWrite, 0, 0, 200_000),

@@ -255,9 +255,9 @@ reasons! {
     LeaveToCandidate { candidate: MemberName } = "race-leave", "leaving the leader lock to {candidate}, the candidate of the switchover or failover";
     /// `primary_race_backoff` is set, and WAL still arrives from the old primary.
     RaceBackoff = "race-backoff", "wal position moved since last heart beat loop: the old primary may be alive, waiting";
-    /// The agent of the last leader exited during a pause, and its PostgreSQL still runs. A promotion would create a second primary.
+    /// The agent of the last leader exited during a pause, and its PostgreSQL seems to run. A promotion could create a second primary.
     Unattended { leader: MemberName } = "race-unattended",
-        "no failover, because PostgreSQL of {leader} still runs as the primary, without its agent";
+        "no failover, because PostgreSQL of {leader} may still run as the primary, without its agent";
     /// The cluster is paused and has no leader. `gardenctl explain` names the command that restores writes.
     PausedFree = "paused-free", "PAUSE: no action. No leader, and no member is promoted while the cluster is paused";
 

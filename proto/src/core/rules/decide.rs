@@ -39,6 +39,9 @@ pub fn decide(o: &Observation, memory: &Memory, s: &Settings) -> (Decision, Memo
     if cx.paused() || memory.was_paused {
         cx.memory.paused_at = Some(o.now);
     }
+    if !o.dcs.confirmed {
+        cx.memory.without_etcd_at = Some(o.now);
+    }
     finished::take_note(&mut cx);
     requests::take_note(&mut cx);
     hold::note_result(&mut cx);

@@ -18,10 +18,6 @@ use std::time::Duration;
 /// commits hang no longer than this).
 const LEAVE_SYNC_LIMIT: Duration = Duration::from_secs(4);
 
-/// How long after its start the agent waits for its first check of PostgreSQL. A check takes at most 8 s, even if the
-/// disk hangs.
-const FIRST_CHECK_LIMIT: Duration = Duration::from_secs(10);
-
 /// Stops PostgreSQL cleanly and releases the lock. During a pause both are left as they are.
 pub fn shutdown(cx: &mut Context) -> Reason {
     cx.probe(Duration::from_millis(100));
@@ -71,14 +67,11 @@ pub fn shutdown(cx: &mut Context) -> Reason {
         });
         return Reason::ShutdownStop;
     }
-    let first_check = cx.memory.began.unwrap_or(cx.seen.now) + FIRST_CHECK_LIMIT;
     match cx.seen.postgres.process {
         Process::Orphans => Reason::Orphans,
-        // Guarantees S2, S10: an agent that has just started does not know yet whether a primary runs.
-        Process::Unknown if cx.seen.now < first_check => {
-            cx.wake(first_check);
-            Reason::NotLookedYet
-        }
+        // Guarantees S2, S10: an agent that has just started does not know yet whether a primary runs. The first
+        // check always ends, even if the disk hangs.
+        Process::Unknown if cx.seen.postgres.sql_at == MonoTime::default() => Reason::NotLookedYet,
         _ => release_and_exit(cx),
     }
 }

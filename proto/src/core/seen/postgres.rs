@@ -319,7 +319,7 @@ pub struct LocalPostgres {
     pub process: Process,
     /// The result of the last monitoring query.
     pub sql: Sql,
-    /// When `sql` was taken.
+    /// When `sql` was taken; zero before the first check.
     pub sql_at: MonoTime,
     /// The control file; kept current while PostgreSQL is down.
     pub control: Option<ControlData>,

@@ -218,9 +218,12 @@ fn matters(cx: &Context, race: &Race<'_>, elected: &Elected, name: &MemberName) 
         // Guarantee S23: any member may know a later state than etcd.
         return true;
     }
-    let Some(member) = cx.member(name).filter(|_| !is_lost_leader) else {
+    let Some(member) = cx.member(name) else {
         return false;
     };
+    if is_lost_leader {
+        return elected.proof() == Proof::Asynchronous && may_have_rebooted(cx, name);
+    }
     let requested = race
         .view
         .failover
@@ -231,6 +234,14 @@ fn matters(cx: &Context, race: &Race<'_>, elected: &Elected, name: &MemberName) 
         None => Tags(member.tags.clone()).failover_priority() > race.tags.failover_priority(),
     };
     preferred || matches!(elected.proof(), Proof::Asynchronous | Proof::Operator)
+}
+
+/// Whether the last leader may be recovering although its key shows a running primary. An outage of etcd preserves the
+/// key of its previous agent for another `ttl`. The worst case: the leader is lost, and the failover takes up to 2 s longer.
+fn may_have_rebooted(cx: &Context, leader: &MemberName) -> bool {
+    let heard_at = cx.seen.heartbeats.get(leader).map(|beat| beat.at);
+    let ttl = cx.settings.cluster.timing.ttl();
+    (cx.memory.without_etcd_at).is_some_and(|at| heard_at <= Some(at) && cx.seen.now < at + ttl)
 }
 
 fn peers_to_ask(cx: &Context, race: &Race<'_>, sample: &SqlSample) -> peers::Whom {

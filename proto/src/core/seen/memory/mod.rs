@@ -79,6 +79,9 @@ pub struct Memory {
     /// The local timeline, if a promotion by hand has created it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by_hand: Option<Timeline>,
+    /// When the last decision was made without confirmed etcd keys.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub without_etcd_at: Option<MonoTime>,
     /// When the cluster was last seen paused, or when the end of the pause was seen.
     #[serde(default)]
     pub paused_at: Option<MonoTime>,
