@@ -72,6 +72,20 @@ fn a_standby_that_has_forgotten_the_pause_still_waits_for_the_unattended_primary
 }
 
 #[test]
+fn a_candidate_does_not_execute_the_failover_from_a_backup_that_it_refuses() {
+    let rule = |is_restored: bool| {
+        let insists = Some(r#"{"member": "node2", "old_primary_is_down": true}"#);
+        let free = scene("node2", paused(), json!({})).key("failover", insists);
+        let free = free.key("leader", None).with(|scene| {
+            scene.m.leader_request.read = is_restored.then_some((None, None));
+        });
+        free.job().0
+    };
+    assert_eq!(rule(false), "race-candidate");
+    assert_eq!(rule(true), "paused-free");
+}
+
+#[test]
 fn a_last_leader_that_runs_as_a_standby_prevents_no_election() {
     let rule = |is_primary| {
         let free = scene("node2", json!({}), json!({})).key("leader", None);
