@@ -289,7 +289,7 @@ fn assemble(parts: Parts) -> (Member, Channels) {
     let deadlines = Deadlines::connect(&parts.etcd, &parts.guardian, cluster.subscribe());
     let member = Member {
         observation: Observation::default(),
-        memory: Memory::default(),
+        memory: Memory::at_start(clock::now()),
         settings,
         loader: parts.loader,
         local: parts.local,

@@ -53,10 +53,7 @@ impl World {
                 why: StopReason::Switchover | StopReason::ManualFailover,
                 ..
             } if self.nodes[n].pg.run != crate::postgres::Run::Stopping => {
-                // A request has no timestamp, so a restarted agent counts from its start.
-                let began = self.agent(n).m.began;
-                let began = began.map_or(0, |at| self.nodes[n].clock.truth(at));
-                Some((self.people.handover.max(began), TIMELY_IN_ETCD))
+                Some((self.people.handover, TIMELY_IN_ETCD))
             }
             _ => None,
         };

@@ -54,6 +54,25 @@ fn a_standby_asks_the_leader_only_when_its_heartbeat_is_missing() {
     assert_eq!(reaction(10, Some(2_000)), "asks", "its lease runs out");
 }
 
+/// Heartbeats are forgotten long before the lock is free, so the election cannot look at them.
+#[test]
+fn an_outage_of_etcd_is_remembered_until_the_leader_is_heard_again() {
+    let is_remembered = |heard: u64| {
+        let scene = under_quiet_record("node2", json!({}), 60_000).with(|scene| {
+            scene.m.without_etcd_at = Some(ago(300));
+            let seen = HeartbeatSeen {
+                at: ago(heard),
+                next: Duration::from_millis(625),
+                lease_left: Duration::from_secs(4),
+            };
+            scene.o.heartbeats.insert("node1".into(), seen);
+        });
+        scene.decide().1.without_etcd_at.is_some()
+    };
+    assert!(is_remembered(400));
+    assert!(!is_remembered(200));
+}
+
 #[test]
 fn a_member_that_the_record_does_not_name_waits_longer_after_a_challenge() {
     let races = |me, stood| {

@@ -162,6 +162,19 @@ fn a_request_from_an_outage_of_etcd_expires_although_the_primary_is_down() {
 }
 
 #[test]
+fn a_request_does_not_become_new_by_a_restart_of_the_leaders_agent() {
+    let faults = [
+        (Switchover, 0, 0, 1),
+        (EtcdDown, 0, 1, 60_000),
+        (AgentCrash, 0, 55_000, 500),
+    ];
+    let mut plan = plan(3, "quorum", &faults);
+    // The leader's watch is too slow to deliver the request before the outage.
+    plan.conditions.distant = Some((plan.faults[0].node, 100 * MS));
+    passes(plan);
+}
+
+#[test]
 fn an_agent_that_starts_in_isolation_does_not_take_a_grown_lease_for_a_recent_one() {
     let faults = [
         (NodeFreeze, 0, 0, 3_000),

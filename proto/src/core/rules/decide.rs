@@ -39,9 +39,7 @@ pub fn decide(o: &Observation, memory: &Memory, s: &Settings) -> (Decision, Memo
     if cx.paused() || memory.was_paused {
         cx.memory.paused_at = Some(o.now);
     }
-    if !o.dcs.confirmed {
-        cx.memory.without_etcd_at = Some(o.now);
-    }
+    doubt::note_outage(&mut cx);
     finished::take_note(&mut cx);
     requests::take_note(&mut cx);
     hold::note_result(&mut cx);

@@ -8,7 +8,7 @@ use self::unattended::{streams_from_last_leader, unattended, unattended_primary}
 use super::context::Context;
 use super::handover;
 use super::steps::claim::{Admitted, Complete, Excluded};
-use super::steps::{by_hand, claim, fence, outdated, peers};
+use super::steps::{by_hand, claim, doubt, fence, outdated, peers};
 use crate::config::Tags;
 use crate::core::decision::LogLevel;
 use crate::core::judge::election::{Elected, Proof, Race, Verdict};
@@ -222,7 +222,8 @@ fn matters(cx: &Context, race: &Race<'_>, elected: &Elected, name: &MemberName) 
         return false;
     };
     if is_lost_leader {
-        return elected.proof() == Proof::Asynchronous && may_have_rebooted(cx, name);
+        // It may be recovering. The worst case: it is lost, and the failover takes up to 2 s longer.
+        return elected.proof() == Proof::Asynchronous && doubt::key_may_be_stale(cx);
     }
     let requested = race
         .view
@@ -234,14 +235,6 @@ fn matters(cx: &Context, race: &Race<'_>, elected: &Elected, name: &MemberName) 
         None => Tags(member.tags.clone()).failover_priority() > race.tags.failover_priority(),
     };
     preferred || matches!(elected.proof(), Proof::Asynchronous | Proof::Operator)
-}
-
-/// Whether the last leader may be recovering although its key shows a running primary. An outage of etcd preserves the
-/// key of its previous agent for another `ttl`. The worst case: the leader is lost, and the failover takes up to 2 s longer.
-fn may_have_rebooted(cx: &Context, leader: &MemberName) -> bool {
-    let heard_at = cx.seen.heartbeats.get(leader).map(|beat| beat.at);
-    let ttl = cx.settings.cluster.timing.ttl();
-    (cx.memory.without_etcd_at).is_some_and(|at| heard_at <= Some(at) && cx.seen.now < at + ttl)
 }
 
 fn peers_to_ask(cx: &Context, race: &Race<'_>, sample: &SqlSample) -> peers::Whom {

@@ -88,6 +88,25 @@ pub fn watch_leader(cx: &mut Context) {
     }
 }
 
+/// Remembers an outage of etcd until the leader is heard again.
+pub fn note_outage(cx: &mut Context) {
+    let heard_at = match &cx.lock {
+        Lock::Other(leader) => cx.seen.heartbeats.get(leader).map(|beat| beat.at),
+        _ => None,
+    };
+    cx.memory.without_etcd_at = match cx.seen.dcs.confirmed {
+        true => cx.memory.without_etcd_at.filter(|at| heard_at <= Some(*at)),
+        false => Some(cx.seen.now),
+    };
+}
+
+/// Whether the last leader may have rebooted although its member key shows a running primary. After an outage, etcd
+/// keeps the key of the previous agent for another `ttl`.
+pub fn key_may_be_stale(cx: &Context) -> bool {
+    let ttl = cx.settings.cluster.timing.ttl();
+    (cx.memory.without_etcd_at).is_some_and(|at| cx.seen.now < at + ttl)
+}
+
 /// When each sign of life was last received from the leader.
 pub struct Signs {
     /// A heartbeat or a status response in which it confirmed its leadership.

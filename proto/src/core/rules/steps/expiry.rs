@@ -23,6 +23,7 @@ pub fn expired<'a>(cx: &mut Context<'a>) -> Option<(&'a FailoverRecord, String)>
     }
     let (view, now) = (cx.view().filter(|_| cx.seen.dcs.confirmed)?, cx.seen.now);
     cx.memory.leader_request.read_at = Some(now);
+    let inherited = is_inherited(cx, view);
     let restored = is_restored(cx, view);
     let request = view
         .failover
@@ -32,6 +33,9 @@ pub fn expired<'a>(cx: &mut Context<'a>) -> Option<(&'a FailoverRecord, String)>
     let unseen = unseen(cx, request, now.since(read_at));
     let prepared =
         request.is_switchover() && cx.memory.awaits_switchover() && cx.seen.job.is_none();
+    // A failover may be the operator's way out while PostgreSQL is down (guarantee L15).
+    let may_expire = cx.open_sample().is_some() || request.is_switchover();
+    let runs = cx.open_sample().is_some() || cx.seen.postgres.recovers || cx.seen.job.is_some();
     let why = match cx.lock {
         Lock::Mine(_) | Lock::Inherited if restored => FROM_BACKUP.to_owned(),
         // An operator's new request names a member that has read this etcd already. Others may read it later.
@@ -43,10 +47,11 @@ pub fn expired<'a>(cx: &mut Context<'a>) -> Option<(&'a FailoverRecord, String)>
         Lock::Mine(_) if prepared && cx.seen.requests.shutdown => {
             String::from("the leader's agent is shutting down")
         }
-        // A failover may be the operator's way out while PostgreSQL is down (guarantee L15).
-        Lock::Mine(_) | Lock::Inherited
-            if unseen.is_some() && (cx.open_sample().is_some() || request.is_switchover()) =>
-        {
+        // If the primary is stopping or down, the previous agent may have begun the switchover.
+        Lock::Mine(_) | Lock::Inherited if inherited && may_expire && runs => {
+            String::from("the leader's agent has restarted")
+        }
+        Lock::Mine(_) | Lock::Inherited if unseen.is_some() && may_expire => {
             format!(
                 "the leader could not reach etcd for {} s",
                 unseen?.as_secs()
@@ -61,6 +66,21 @@ pub fn expired<'a>(cx: &mut Context<'a>) -> Option<(&'a FailoverRecord, String)>
         _ => return None,
     };
     Some((request, format!("the request has expired, because {why}")))
+}
+
+/// Whether the request was already there when this agent first read etcd, so that its age is unknown, and we have not
+/// begun to serve it. The worst case: a request that is written while the leader's agent restarts is refused, too.
+fn is_inherited(cx: &mut Context, view: &ClusterView) -> bool {
+    let is_served = is_served(cx);
+    let known = &mut cx.memory.leader_request;
+    let request = view.failover.as_ref().map(|request| request.modified);
+    if known.read.is_none() && cx.memory.without_etcd_at.is_some() {
+        known.inherited = request;
+    }
+    known
+        .inherited
+        .take_if(|known| Some(*known) != request || is_served);
+    known.inherited.is_some()
 }
 
 /// Whether the request came with a replaced or restored etcd, and is not the one that we were serving. The worst case: a
@@ -81,11 +101,15 @@ fn is_restored(cx: &mut Context, view: &ClusterView) -> bool {
 /// For how long we lacked etcd before we found this request, if that was too long and we have not begun to serve it.
 /// `gap` is the time since the previous decision with etcd.
 fn unseen(cx: &mut Context, request: &FailoverRecord, gap: Duration) -> Option<Duration> {
-    let is_served = cx.is_stopping() || (cx.stopped_to_hand_over() && !cx.alive());
+    let is_served = is_served(cx);
     let unseen = &mut cx.memory.leader_request.unseen;
     if gap >= UNSEEN_LIMIT {
         *unseen = Some((request.modified, gap));
     }
     unseen.take_if(|(revision, _)| *revision != request.modified || is_served);
     unseen.map(|(_, gap)| gap)
+}
+
+fn is_served(cx: &Context) -> bool {
+    cx.is_stopping() || (cx.stopped_to_hand_over() && !cx.alive())
 }

@@ -65,6 +65,9 @@ pub struct LeaderRequest {
     /// The revision of a request that a restore of etcd has brought back.
     #[serde(rename = "request_restored", skip_serializing_if = "Option::is_none")]
     pub restored: Option<Revision>,
+    /// The revision of a request that this agent has found when it first read etcd.
+    #[serde(rename = "request_inherited", skip_serializing_if = "Option::is_none")]
+    pub inherited: Option<Revision>,
 }
 
 impl LeaderRequest {

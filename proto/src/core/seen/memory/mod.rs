@@ -79,7 +79,7 @@ pub struct Memory {
     /// The local timeline, if a promotion by hand has created it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by_hand: Option<Timeline>,
-    /// When the last decision was made without confirmed etcd keys.
+    /// When the last decision was made without confirmed etcd keys, unless the leader was heard since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub without_etcd_at: Option<MonoTime>,
     /// When the cluster was last seen paused, or when the end of the pause was seen.
@@ -191,6 +191,14 @@ pub struct LastLocked {
 }
 
 impl Memory {
+    /// The memory of an agent that starts now. It had no etcd until then, even if its first decision has the keys.
+    pub fn at_start(now: MonoTime) -> Self {
+        Self {
+            without_etcd_at: Some(now),
+            ..Self::default()
+        }
+    }
+
     /// The member to which this leader is handing over.
     pub fn candidate(&self) -> Option<&MemberName> {
         self.handover.as_ref()?.candidate.as_ref()
