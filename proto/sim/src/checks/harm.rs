@@ -50,6 +50,7 @@ impl World {
             self.config.native.adaptive && self.faults.iter().all(|f| f.kind != Kind::Profile);
         let overlaps =
             by_default && primaries.len() > 1 && primaries.iter().any(|n| self.is_cut_off(*n));
+        let overlaps = overlaps && !self.a_primary_outlasts_the_pause();
         // The manual allows about a second.
         if lasting(&mut self.checks.harm.overlap_since, overlaps, self.now) >= SEC {
             self.fail(

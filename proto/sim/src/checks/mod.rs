@@ -119,6 +119,14 @@ impl World {
         self.checks.overstayed.contains(&n) && guard.is_none_or(|g| g.clock.armed().is_none())
     }
 
+    /// Whether a primary runs on after a pause, because its agent is down or has not seen the pause end.
+    fn a_primary_outlasts_the_pause(&self) -> bool {
+        (0..self.nodes.len()).any(|n| {
+            self.nodes[n].pg.writable()
+                && (self.checks.left_alone.contains(&n) || self.missed_the_end_of_a_pause(n))
+        })
+    }
+
     fn excused(&self, n: usize) -> bool {
         let left_alone = self.checks.left_alone.contains(&n) || self.checks.lease_gone.contains(&n);
         left_alone

@@ -51,8 +51,7 @@ impl World {
             }
         }
         let mut fences = self.store.snap.entries.iter();
-        // A restore of etcd may bring back withdrawn cut-off keys, in which standbys announced that they left a leader.
-        if !self.checks.restored && fences.any(|(key, entry)| self.stands(key, entry)) {
+        if fences.any(|(key, entry)| self.stands(key, entry)) {
             return Some("a promise stands in etcd".into());
         }
         self.unsettled_keys(name)

@@ -77,7 +77,7 @@ impl World {
         // A member whose watchdog has failed is no candidate, but it votes.
         let counts = |kind| is_clear_cut(kind) || kind == Kind::WatchdogFails;
         let mut lasting = self.hits.keys().map(|index| self.faults[*index].kind);
-        !self.config.pause && lasting.all(counts)
+        !self.config.pause && !self.a_primary_outlasts_the_pause() && lasting.all(counts)
     }
 
     /// Whether the end of a fault is postponed, because commits are overdue.

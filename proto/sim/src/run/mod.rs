@@ -224,7 +224,7 @@ fn outcome(world: World, failed: Option<String>) -> Outcome {
 /// Whether the plan has faults after which the cluster may need an operator, who acts when the faults have ended.
 fn needs_an_operator(plan: &Plan) -> bool {
     use Kind::*;
-    let kinds = [EtcdWiped, EtcdRestored, PromotedByHand, Pause];
+    let kinds = [EtcdWiped, EtcdRestored, PromotedByHand];
     plan.birth || kinds.into_iter().any(|kind| plan.has(kind))
 }
 

@@ -133,7 +133,7 @@ impl World {
         let ttl = s.cluster.timing.ttl();
         let agent = Agent {
             o,
-            m: Memory::default(),
+            m: Memory::at_start(now),
             s,
             standing: None,
             wake_tok: 0,
@@ -193,7 +193,8 @@ impl World {
             self.end_heartbeats(n);
             let node = &self.nodes[n];
             let recovers = node.pg.run == super::postgres::Run::Starting && !node.disk.signal;
-            if (self.config.pause || agent.s.cluster.pause) && (node.pg.writable() || recovers) {
+            let will_write = node.pg.writable() || recovers || node.pg.promoting;
+            if (self.config.pause || agent.s.cluster.pause) && will_write {
                 self.checks.left_alone.insert(n);
             }
         }
