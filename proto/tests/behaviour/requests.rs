@@ -451,6 +451,29 @@ fn only_a_revision_that_has_gone_back_shows_a_request_from_a_backup() {
     assert!(is_refused(Some(revision.0 + 1)) && is_refused(None));
 }
 
+/// Nothing shows that the candidate has the last commits.
+#[test]
+fn a_switchover_that_the_leader_has_not_completed_ends_in_an_election() {
+    let rule = |state: &str| {
+        let record = json!({"v": 1, "epoch": 1, "owner": "node1", "session": "other", "seq": 7, "state": state,
+            "l_ms": 2500, "w_ms": 2900, "members": ["node1", "node2", "node3"]});
+        let free = scene("node2", json!({}), json!({}))
+            .key(
+                "failover",
+                Some(r#"{"leader": "node1", "member": "node2"}"#),
+            )
+            .key("record", Some(&record.to_string()))
+            .key("leader", None);
+        let free = free.with(|scene| {
+            let (modified, since) = (Revision(5), NOW - Duration::from_secs(60));
+            scene.o.dcs.record_seen = Some(RecordSeen { modified, since });
+        });
+        free.job().0
+    };
+    assert_eq!(rule("released"), "race-candidate");
+    assert_eq!(rule("held"), "race-ask");
+}
+
 // --- requests that cannot be started ---
 
 /// The leader's restart takes minutes, and the caller's request would time out long before it ends.

@@ -319,7 +319,8 @@ async fn go(
                 None => "there is no leader, so the candidate takes over",
             };
             console::hint(&format!(
-                "{who} as soon as it reads etcd: watch it with `gardenctl list -W`"
+                "{who} as soon as it reads etcd: watch it with `gardenctl list -W`. A leader whose agent was \
+                 restarting refuses the request; repeat the command then"
             ));
             return Ok(());
         }

@@ -36,10 +36,11 @@ pub fn expired<'a>(cx: &mut Context<'a>) -> Option<(&'a FailoverRecord, String)>
     // A failover may be the operator's way out while PostgreSQL is down (guarantee L15).
     let may_expire = cx.open_sample().is_some() || request.is_switchover();
     let runs = cx.open_sample().is_some() || cx.seen.postgres.recovers || cx.seen.job.is_some();
+    let names_us = request.candidate.as_ref() == Some(&cx.settings.me);
     let why = match cx.lock {
         Lock::Mine(_) | Lock::Inherited if restored => FROM_BACKUP.to_owned(),
         // An operator's new request names a member that has read this etcd already. Others may read it later.
-        Lock::Free if restored && cx.is_named() => FROM_BACKUP.to_owned(),
+        Lock::Free if restored && names_us => FROM_BACKUP.to_owned(),
         // The rules for a crash know better whether a failover would lose commits.
         Lock::Mine(_) if prepared && cx.is_closed() => {
             String::from("the primary has failed during the preparation")
