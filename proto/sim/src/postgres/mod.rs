@@ -346,7 +346,7 @@ impl World {
             node.pg.recovered = unclean.then_some(end);
             node.disk.overflowed = false;
             node.disk.state = ControlState::InProduction;
-            (node.disk.ckpt, node.disk.ckpt_tli) = (end, tli);
+            (node.disk.ckpt, node.disk.ckpt_tli) = (end - RECORD, tli);
             self.became_writable(n, "started as a primary");
             self.flushed(n);
         }
@@ -438,7 +438,7 @@ impl World {
         let end = self.append(n, RECORD);
         let tli = self.branches[self.nodes[n].disk.branch].tli;
         let disk = &mut self.nodes[n].disk;
-        (disk.ckpt, disk.ckpt_tli) = (end, tli);
+        (disk.ckpt, disk.ckpt_tli) = (end - RECORD, tli);
         self.flushed(n);
     }
 
