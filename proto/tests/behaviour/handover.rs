@@ -137,6 +137,22 @@ fn a_failover_request_aborts_a_stalled_promotion() {
 }
 
 #[test]
+fn a_distant_member_that_lags_is_not_refused_while_its_next_response_is_due() {
+    let behind = wrote(SWITCHOVER, 12 * MB, 0);
+    let memory = behind.decide().1;
+    let asked_again = later(behind, memory, Duration::from_secs(2)).with(|scene| {
+        let answer = scene.o.peers.get_mut(&"node2".into()).expect("given");
+        *answer = PeerAnswer {
+            asked_at: NOW + Duration::from_secs(1),
+            open: true,
+            previous: Some(Box::new(answer.clone())),
+            ..PeerAnswer::default()
+        };
+    });
+    assert_eq!(asked_again.decide().0.reason.rule(), "handover-prepare");
+}
+
+#[test]
 fn only_a_switchover_waits_for_as_long_as_the_lag_shrinks() {
     for (request, rule) in [
         (SWITCHOVER, "handover-prepare"),

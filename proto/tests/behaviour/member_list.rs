@@ -210,6 +210,37 @@ fn a_synchronous_standby_with_etcd_grants_time_only_while_it_streams() {
 }
 
 #[test]
+fn a_distant_standby_that_does_not_stream_counts_while_it_is_asked_again() {
+    let grants_beside = |streaming: bool| {
+        let sync = r#"{"leader": "node1", "sync_standby": "node2,node3"}"#;
+        let scene = abandoned(json!({"synchronous_mode": true}), &["node1", "node2"]);
+        grants(&scene.key("sync", Some(sync)).with(|scene| {
+            sample(scene).receiver = Some(Receiver {
+                status: "streaming".into(),
+                ..Receiver::default()
+            });
+            let late = PeerAnswer {
+                asked_at: NOW - Duration::from_secs(1),
+                status: Some(PeerStatus {
+                    streaming,
+                    ..PeerStatus::default()
+                }),
+                ..PeerAnswer::default()
+            };
+            let open = PeerAnswer {
+                asked_at: NOW,
+                open: true,
+                previous: Some(Box::new(late)),
+                ..PeerAnswer::default()
+            };
+            scene.o.peers.insert("node3".into(), open);
+        }))
+    };
+    assert!(grants_beside(true));
+    assert!(!grants_beside(false));
+}
+
+#[test]
 fn no_failsafe_grant_is_given_while_an_unlisted_member_exists() {
     let beside = |name: &str, address: &str| {
         let scene = abandoned(json!({}), &["node1", "node2"]);

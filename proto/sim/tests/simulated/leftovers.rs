@@ -71,6 +71,20 @@ fn a_leader_without_etcd_gives_way_if_its_commits_wait() {
 }
 
 #[test]
+fn a_distant_leader_without_etcd_gives_way_if_its_commits_wait() {
+    let faults = [
+        (CutEtcd, 0, 0, 54_000),
+        (SyncMode, 0, 3_830, 40_000),
+        (PgCrash, 0, 5_480, 1),
+    ];
+    let mut plan = plan(3, "off", &faults);
+    // The leader's watch still delivers that synchronous mode is switched on.
+    (plan.faults[0].dice, plan.faults[1].dice) = (4_344_037, 4_211_427_296);
+    plan.conditions.distant = Some((plan.faults[0].node, 300 * MS));
+    passes(plan);
+}
+
+#[test]
 fn a_leader_whose_commits_wait_keeps_running_while_no_member_reaches_etcd() {
     let faults = [(EtcdDown, 0, 0, 100_000), (FlapPg, 0, 5_000, 90_000)];
     let mut plan = plan(3, "on", &faults);

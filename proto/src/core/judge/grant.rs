@@ -79,7 +79,7 @@ fn lacks_standbys(o: &Observation, sync: &SyncRecord) -> bool {
     let is_idle = |(name, answer): &(&MemberName, &PeerAnswer)| {
         sync.lists(name)
             && o.now < answer.ends_at() + RESPONSE_LIMIT
-            && (answer.status.as_ref()).is_some_and(|status| !status.streaming)
+            && answer.last_status().is_some_and(|status| !status.streaming)
     };
     depends_on_others(sync) && o.peers.iter().filter(is_idle).count() > sync.quorum as usize
 }

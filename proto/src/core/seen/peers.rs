@@ -109,6 +109,11 @@ impl PeerAnswer {
         }
     }
 
+    /// The response to this request or, while that is open, the late response to the one before.
+    pub fn last_status(&self) -> Option<&PeerStatus> {
+        self.previous.as_deref().unwrap_or(self).status.as_ref()
+    }
+
     /// The result to keep. The newer request counts, but a late response replaces a request that is still open.
     pub(super) fn merged(mut self, stored: Option<Self>, now: MonoTime) -> Self {
         self.received_at = now;

@@ -257,7 +257,7 @@ fn choose_and_stop(cx: &mut Context, record: &FailoverRecord) -> Option<Reason> 
                 what: "waiting until a member has caught up".into(),
             });
         }
-        Err(_) if !round.is_complete() => return Some(asking()),
+        Err(_) if peers::is_response_due(cx, &others, since) => return Some(asking()),
         Err(nobody) => return Some(refuse(cx, record, nobody.refusal())),
     };
     let lacking = cx

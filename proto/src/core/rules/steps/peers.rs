@@ -117,20 +117,39 @@ fn ask(
     none
 }
 
-/// The results of requests that were sent at or after `since`. Sends no request.
+/// The results of requests that were sent at or after `since`. Sends no request. A late response counts until the next
+/// request has ended, so that a distant member does not seem to come and go.
 pub fn received(cx: &Context, since: MonoTime) -> Round {
-    let answers = cx.seen.peers.iter().filter(|(_, a)| a.asked_at >= since);
-    let answers = answers.map(|(name, a)| (name.clone(), a.clone())).collect();
-    Round { answers, since }
+    let result = |last| first_that(last, |a| a.asked_at >= since).cloned();
+    let answers = cx.seen.peers.iter();
+    let answers = answers.filter_map(|(name, last)| Some((name.clone(), result(last)?)));
+    Round {
+        answers: answers.collect(),
+        since,
+    }
 }
 
-/// As [`received`], for one member.
+/// The late response before an open request if it `counts`, or else the last result if that does.
+fn first_that(last: &PeerAnswer, counts: impl Fn(&&PeerAnswer) -> bool) -> Option<&PeerAnswer> {
+    let previous = last.previous.as_deref();
+    previous.into_iter().chain([last]).find(counts)
+}
+
+/// The last request to one member, even an open one, if it was sent at or after `since`.
 pub fn received_from<'a>(
     cx: &Context<'a>,
     name: &MemberName,
     since: MonoTime,
 ) -> Option<&'a PeerAnswer> {
     cx.seen.peers.get(name).filter(|a| a.asked_at >= since)
+}
+
+/// Whether one of `whom` may still respond to a request that was sent at or after `since`.
+pub fn is_response_due(cx: &Context, whom: &Whom, since: MonoTime) -> bool {
+    let mut last = whom
+        .iter()
+        .filter_map(|name| received_from(cx, name, since));
+    last.any(|a| a.open && !a.retry)
 }
 
 /// Queries `whom` once after `since`. Returns `None` until the first results are there.
@@ -154,14 +173,7 @@ pub fn recent(cx: &mut Context, whom: &Whom, since: MonoTime, max_age: Duration)
     ask(cx, whom, FIRST_RESULTS, |a| is_newer(a, max_age));
     let counts =
         |a: &&PeerAnswer| is_newer(a, max_age) || (a.late && is_newer(a, max_age + RESPONSE_LIMIT));
-    let result = |name: &MemberName| {
-        let last = stored.get(name)?;
-        last.previous
-            .as_deref()
-            .into_iter()
-            .chain([last])
-            .find(counts)
-    };
+    let result = |name: &MemberName| first_that(stored.get(name)?, counts);
     let is_missing = |name: &MemberName| address(cx, name).is_some() && result(name).is_none();
     if whom.iter().any(is_missing) {
         return None;
@@ -196,7 +208,7 @@ pub fn poll(cx: &mut Context, whom: &Whom, every: Duration) {
 pub fn numbers_in_use<'a>(
     cx: &Context<'a>,
 ) -> impl Iterator<Item = (Epoch, Option<Timeline>)> + use<'a> {
-    let all = cx.seen.peers.values().filter_map(|a| a.status.as_ref());
+    let all = cx.seen.peers.values().filter_map(PeerAnswer::last_status);
     all.map(|status| (status.epoch, status.timeline))
 }
 
