@@ -119,11 +119,14 @@ impl World {
         self.checks.overstayed.contains(&n) && guard.is_none_or(|g| g.clock.armed().is_none())
     }
 
-    /// Whether a primary runs on after a pause, because its agent is down or has not seen the pause end.
+    /// Whether a primary runs on after a pause, because its agent is down or has not seen the pause end. The standbys
+    /// must assume the same of a leader that was frozen as the pause ended, if its kernel accepts connections.
     fn a_primary_outlasts_the_pause(&self) -> bool {
-        (0..self.nodes.len()).any(|n| {
-            self.nodes[n].pg.writable()
-                && (self.checks.left_alone.contains(&n) || self.missed_the_end_of_a_pause(n))
+        self.nodes.iter().enumerate().any(|(n, node)| {
+            let runs = node.pg.writable()
+                && (self.checks.left_alone.contains(&n) || self.missed_the_end_of_a_pause(n));
+            let froze_in_time = self.checks.pause_end_unread.contains_key(&n);
+            runs || (node.frozen > 0 && node.accepts && froze_in_time)
         })
     }
 
