@@ -85,6 +85,22 @@ fn a_distant_leader_without_etcd_gives_way_if_its_commits_wait() {
 }
 
 #[test]
+fn a_setting_that_an_isolated_leader_has_missed_does_not_hasten_its_standbys() {
+    // The lease grows after a takeover.
+    let faults = [
+        (PowerLoss, 0, 0, 8_000),
+        (Isolate, 0, 30_000, 30_000),
+        (FailsafeMode, 0, 31_100, 30_000),
+    ];
+    let mut plan = plan(3, "quorum", &faults);
+    plan.shape = Shape::of(&USUAL, 3, "quorum");
+    plan.faults[1].primary = true;
+    // Without failsafe mode the ordinary lease is longer, so this one seems to have grown less.
+    plan.faults[2].dice = 1;
+    with_seeds(10, plan, |run| run.promotions == 2);
+}
+
+#[test]
 fn a_leader_whose_commits_wait_keeps_running_while_no_member_reaches_etcd() {
     let faults = [(EtcdDown, 0, 0, 100_000), (FlapPg, 0, 5_000, 90_000)];
     let mut plan = plan(3, "on", &faults);

@@ -36,6 +36,7 @@ pub fn suspect(
     let seen = cx.seen.dcs.record_seen;
     let seen = seen.filter(|seen| seen.modified == entry.modified)?.since;
     let alive = last_sign(cx, entry, seen, leader, sample);
+    let silence = allowed_silence(cx, entry);
     let first_look = renewal_limit(cx, entry).map(|limit| seen + limit);
     if first_look.is_none_or(|at| now < at) {
         cx.memory.suspicion = Suspicion::default();
@@ -46,8 +47,7 @@ pub fn suspect(
     cx.probe(Duration::from_millis(100));
     let is_overdue = has_missed_a_renewal(cx, entry, since);
     let streams = (sample.receiver.as_ref()).is_some_and(|r| r.status == "streaming");
-    let due = alive.max(seen - cut_offs::CHALLENGE_DELAY)
-        + cut_offs::silence_limit(entry.record.l_ms, &cx.settings.cluster);
+    let due = alive.max(seen - cut_offs::CHALLENGE_DELAY) + silence;
     let Some(answer) = peers::received_from(cx, leader, since) else {
         return ask_at(cx, leader, now);
     };
@@ -82,6 +82,18 @@ pub fn suspect(
         silent: now.since(alive),
         how: how.into(),
     })
+}
+
+/// How long the leader may be silent. An isolated leader stops by its own settings (guarantee S2x), and may have missed
+/// a change. The worst case: a shorter limit takes effect only at the next renewal.
+fn allowed_silence(cx: &mut Context, entry: &RecordEntry) -> Duration {
+    let config = &cx.settings.cluster;
+    let limit = cut_offs::silence_limit(entry.record.l_ms, config);
+    let renewal = (entry.record.epoch, entry.record.seq);
+    match config.native.adaptive {
+        true => cx.memory.doubt.longest_silence(renewal, limit),
+        false => limit,
+    }
 }
 
 /// Whether `/record` is unchanged although etcd works. An outage of etcd stops the renewals, too, and a cut-off could

@@ -1,8 +1,10 @@
 //! Signs of life from a leader that rarely rewrites its lease record.
 
+use crate::ids::Epoch;
 use crate::time::MonoTime;
 use crate::wal::Lsn;
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 /// Signs of life from a leader that rewrites `/record` only on request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,6 +19,9 @@ pub struct Doubt {
     /// The received WAL position at the last sample.
     #[serde(default)]
     received: Lsn,
+    /// The epoch and `seq` of `/record`, and the longest silence that our settings have allowed since that renewal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    silence: Option<((Epoch, u64), Duration)>,
 }
 
 impl Doubt {
@@ -58,6 +63,14 @@ impl Doubt {
     /// Notes a sign of life.
     pub fn was_alive(&mut self, at: MonoTime) {
         self.alive = self.alive.max(Some(at));
+    }
+
+    /// Notes the `limit` for the leader's silence, and returns the longest one since this renewal.
+    pub fn longest_silence(&mut self, renewal: (Epoch, u64), limit: Duration) -> Duration {
+        let before = self.silence.filter(|(known, _)| *known == renewal);
+        let longest = before.map_or(limit, |(_, before)| before.max(limit));
+        self.silence = Some((renewal, longest));
+        longest
     }
 
     /// Notes the received WAL position, and returns whether it has advanced.
