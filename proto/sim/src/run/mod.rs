@@ -301,10 +301,12 @@ fn settle(world: &mut World, plan: &Plan) {
         if leader.is_ok() {
             leader_since.get_or_insert(took);
         }
+        // At first, a primary that is about to stop may still run.
+        let looks_again = took % (30 * SEC) == 2 * SEC;
         if nameless && leader_since.is_none() && took > looks && took < looks + 2 * SEC {
             world.operator_names_the_best();
         }
-        if leader_since.is_none() && took == 2 * SEC && no_member_is_eligible(world, plan) {
+        if leader_since.is_none() && looks_again && no_member_is_eligible(world, plan) {
             world.operator_names_the_best();
         }
         if leader_since.is_none() && took == 5 * SEC {
