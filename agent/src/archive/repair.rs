@@ -78,6 +78,7 @@ impl Keeper {
         let debts = self.old_debts(server);
         if debts.is_empty() {
             (self.repair.times, self.repair.course) = Default::default();
+            self.ctx.archiving.state().complete_before = Some(server.history.timeline);
         } else if now >= due && self.repair.running.is_none() {
             let own = reports
                 .get(me)

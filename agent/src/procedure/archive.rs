@@ -1,18 +1,23 @@
-//! Waits until the archive has all WAL that the primary has written so far.
+//! Waits until the archive has all WAL that the primary and its predecessors have written so far.
 
 use super::programs::Programs;
 use crate::postgres::{connect, upkeep};
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
+use proto::wal::Timeline;
+use std::time::{Duration, Instant};
 
 /// The archiver tries a file this many times in a row.
 const ATTEMPTS: i64 = 3;
+
+/// A gap is reported sooner than this after a change of leader, unless the agent cannot examine the archive.
+const GAP_LIMIT: Duration = Duration::from_secs(30);
 
 /// Recovery reaches a target time only at a later commit, so an idle primary needs one.
 const COMMIT: &str =
     "SET synchronous_commit = local; BEGIN READ WRITE; SELECT txid_current(); COMMIT";
 
-const SWITCH: &str =
-    "SELECT pg_walfile_name(pg_switch_wal() - 1), failed_count FROM pg_stat_archiver";
+const SWITCH: &str = "SELECT pg_walfile_name(pg_switch_wal() - 1), failed_count, current_setting('archive_mode') = 'on'
+    FROM pg_stat_archiver";
 
 const LEFT: &str = "SELECT (SELECT count(*) FROM pg_ls_archive_statusdir()
     WHERE name LIKE '%.ready' AND left(name, 24) COLLATE \"C\" <= $1), failed_count FROM pg_stat_archiver";
@@ -21,8 +26,9 @@ const LEFT: &str = "SELECT (SELECT count(*) FROM pg_ls_archive_statusdir()
 pub(super) const ARCHIVES: &str = "current_setting('archive_mode') <> 'off'
     AND concat(current_setting('archive_command'), current_setting('archive_library', true)) <> ''";
 
-/// Does nothing without an archive. Fails when the archiver fails repeatedly without progress.
-pub(super) async fn catch_up(programs: &Programs) -> Result<()> {
+/// Does nothing without an archive. Returns the primary's timeline, unless standbys archive, too. Fails when the
+/// archiver fails repeatedly without progress.
+pub(super) async fn catch_up(programs: &Programs) -> Result<Option<Timeline>> {
     let client = connect::superuser_to(&programs.ctx, None, "garden-agent procedure").await?;
     client
         .batch_execute(&format!("{}; SET statement_timeout = 0", upkeep::SAFE_PATH))
@@ -32,17 +38,18 @@ pub(super) async fn catch_up(programs: &Programs) -> Result<()> {
         .await?
         .try_get::<_, bool>(0)?
     {
-        return Ok(());
+        return Ok(None);
     }
     client.batch_execute(COMMIT).await?;
     let row = client.query_one(SWITCH, &[]).await?;
     let last: String = row.try_get(0)?;
     let (mut fewest, mut failures_then): (i64, i64) = (i64::MAX, row.try_get(1)?);
+    let archives_alone: bool = row.try_get(2)?;
     loop {
         let row = client.query_one(LEFT, &[&last]).await?;
         let (left, failures): (i64, i64) = (row.try_get(0)?, row.try_get(1)?);
         if left == 0 {
-            return Ok(());
+            break;
         }
         if std::mem::replace(&mut fewest, left) > left {
             failures_then = failures.saturating_sub(1).max(failures_then);
@@ -54,4 +61,24 @@ pub(super) async fn catch_up(programs: &Programs) -> Result<()> {
         programs.doing(format!("{left} WAL files are not archived yet"));
         programs.pause().await?;
     }
+    let timeline = u32::from_str_radix(last.get(..8).unwrap_or_default(), 16)?;
+    Ok(archives_alone.then_some(Timeline(timeline)))
+}
+
+/// Just after a change of leader, the agents have yet to archive what the old leader has left; see [`crate::archive`].
+/// Fails if a gap remains.
+pub(super) async fn await_former_leaders(programs: &Programs, timeline: Timeline) -> Result<()> {
+    let (archiving, began) = (&programs.ctx.archiving, Instant::now());
+    while timeline > Timeline::FIRST && archiving.state().complete_before != Some(timeline) {
+        if let Some(gap) = archiving.gap() {
+            bail!(gap);
+        }
+        ensure!(
+            began.elapsed() < GAP_LIMIT,
+            "it is not known whether the former leader has archived all its WAL"
+        );
+        programs.doing("waiting until the former leader's WAL is archived");
+        programs.pause().await?;
+    }
+    Ok(())
 }

@@ -101,7 +101,12 @@ async fn with_state(
             });
         }
         (Step::Room(bytes), ..) => survey::room(state, bytes)?,
-        (Step::Archive, false, _) => archive::catch_up(programs).await?,
+        (Step::Archive, false, goal) => {
+            let timeline = archive::catch_up(programs).await?;
+            if let (Some(timeline), Goal::Restore(_)) = (timeline, goal) {
+                archive::await_former_leaders(programs, timeline).await?;
+            }
+        }
         (Step::Create, false, Goal::Upgrade(_)) => upgrade::create(programs, state).await?,
         (Step::Create, false, Goal::Restore(time)) => {
             return restore::create(programs, state, time, procedure.system).await;

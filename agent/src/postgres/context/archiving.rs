@@ -1,6 +1,7 @@
 //! What is known about the WAL archive.
 
 use proto::archive::Report;
+use proto::wal::Timeline;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Clones of this value share the state.
@@ -12,6 +13,8 @@ pub(crate) struct State {
     trouble: Option<String>,
     /// The files of former primaries that the archive lacks, as a message for operators.
     pub gap: Option<String>,
+    /// The last timeline on which the archive was found to have all files of earlier timelines.
+    pub complete_before: Option<Timeline>,
     /// The operator has accepted that gap, and the ledger does not say so yet.
     pub accepted: bool,
     /// What this member reports to the others.

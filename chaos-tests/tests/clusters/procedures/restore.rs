@@ -3,7 +3,8 @@
 use super::{builder, has_rows, refused, writer};
 use anyhow::{Context, Result, ensure};
 use chaos_tests::procedures::{restorable, shell, whole};
-use chaos_tests::{Cluster, Member, cluster_test};
+use chaos_tests::steps::BOOTSTRAP_LIMIT;
+use chaos_tests::{Cluster, Member, cluster_test, wait};
 use serde_json::json;
 
 const ORDERS: &str = "SELECT count(*) FROM orders";
@@ -82,6 +83,36 @@ fn the_archive_stays_complete_through_a_restore_on_a_standby() {
         }
         let findings = cluster.ctl(&["doctor"]).await?.1;
         ensure!(findings.contains("No problems found"), "{findings}");
+        Ok(())
+    });
+}
+
+/// The agents close the gap that the lost leader has left only after some seconds.
+#[test]
+fn a_restore_just_after_a_failover_waits_for_the_old_leaders_wal() {
+    cluster_test("restore_after_failover", async {
+        let cluster = restorable(builder()?).await?;
+        let old = whole(&cluster).await?;
+        for member in cluster.members() {
+            wait::until("a ledger", BOOTSTRAP_LIMIT, || async {
+                let report = member.ask("GET", "/garden/archive", None).await;
+                let text = report.map_err(|err| err.to_string())?.body;
+                text.contains("segments").then_some(()).ok_or(text)
+            })
+            .await?;
+        }
+        let archiver = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'archiver'";
+        shell(old, &format!("kill -STOP {}", old.sql(archiver).await?))?;
+        old.sql("SELECT pg_switch_wal()").await?;
+        old.sql("CREATE TABLE orders AS SELECT 7").await?;
+        let time = old.sql("SELECT now()").await?;
+        old.lose()?;
+        old.start()?;
+        whole(&cluster).await?.sql("DROP TABLE orders").await?;
+        cluster
+            .ctl_ok(&["restore", "--to", &time, "--force"])
+            .await?;
+        ensure!(whole(&cluster).await?.sql("TABLE orders").await? == "7");
         Ok(())
     });
 }
