@@ -50,20 +50,30 @@ pub fn names_in_effect(sample: &SqlSample) -> &str {
     }
 }
 
+/// Whether commits wait by the names that the agent has `written`, rather than by the operator's.
+fn has_own_names(sample: &SqlSample, written: Option<&str>) -> bool {
+    let shown = sample.synchronous_standby_names.as_str();
+    !shown.is_empty() && written == Some(shown)
+}
+
 /// Whether a new primary may run its first checkpoint. Commits can neither begin nor cease to wait for standbys during
 /// an immediate checkpoint, so it is postponed until a standby is synchronous, or a member may need it for a rewind.
 pub fn allows_checkpoint(
     view: &ClusterView,
     me: &MemberName,
     config: &ClusterConfig,
-    sample: &SqlSample,
+    (sample, written): (&SqlSample, Option<&str>),
     waited: std::time::Duration,
 ) -> bool {
     if sample.commit_wait == CommitWait::Lingering {
         return false;
     }
-    // Strict mode never empties the setting.
-    if !config.is_synchronous() || config.synchronous_mode_strict {
+    let may_change = match config.is_synchronous() {
+        // Strict mode never empties the setting.
+        true => !config.synchronous_mode_strict,
+        false => has_own_names(sample, written),
+    };
+    if !may_change {
         return true;
     }
     if !sample.synchronous_standby_names.trim().is_empty() {
@@ -368,8 +378,7 @@ pub fn pre_promotion(view: &ClusterView, me: &MemberName, strict: bool) -> PrePr
 /// WAL senders confirm nothing once the names are empty, and commits keep waiting until the checkpointer has reloaded.
 /// So the names outlast an immediate checkpoint. At worst their standbys are lost, and commits wait for its end anyway.
 pub fn switch_off(input: &SyncInput<'_>) -> SyncStep {
-    let shown = input.sample.synchronous_standby_names.as_str();
-    let has_own_names = !shown.is_empty() && input.written == Some(shown);
+    let has_own_names = has_own_names(input.sample, input.written);
     if input.view.sync.modified.is_some() {
         SyncStep::DeleteKey
     } else if has_own_names && input.in_flight.contains(&Task::Checkpoint) {

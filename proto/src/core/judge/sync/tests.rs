@@ -221,7 +221,7 @@ fn the_first_checkpoint_waits_for_a_synchronous_standby_or_a_rewind() {
             &w.view,
             &"p".into(),
             &w.config,
-            &w.sample,
+            (&w.sample, None),
             std::time::Duration::ZERO,
         )
     };

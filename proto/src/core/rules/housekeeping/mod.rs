@@ -241,8 +241,10 @@ fn checkpoint(cx: &mut Context, sample: &SqlSample) {
         .checkpoint
         .needed_since(sample.timeline, cx.seen.now);
     let (waited, settings) = (cx.seen.now.since(since), cx.settings);
+    let conf = cx.seen.postgres.conf.as_ref();
+    let server = (sample, conf.map(|conf| conf.sync_names.as_str()));
     let allows =
-        |view| sync::allows_checkpoint(view, &settings.me, &settings.cluster, sample, waited);
+        |view| sync::allows_checkpoint(view, &settings.me, &settings.cluster, server, waited);
     if cx.view().is_some_and(allows) && cx.may(Task::Checkpoint) {
         cx.memory
             .checkpoint
