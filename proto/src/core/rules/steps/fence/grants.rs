@@ -98,12 +98,15 @@ fn lacks_etcd(cx: &Context, tenure: &Tenure) -> bool {
     !cx.seen.dcs.confirmed || overdue_at(cx, tenure).is_some_and(|at| cx.seen.now >= at)
 }
 
-/// When half of the lease has passed without a renewal. A short lease would expire before our copy of the etcd keys
-/// counts as outdated.
+/// When half of the lease has passed without a renewal. The lease could expire before our copy of the etcd keys counts
+/// as outdated: it may be short, and a late response confirms the keys for a long time.
 fn overdue_at(cx: &Context, tenure: &Tenure) -> Option<MonoTime> {
     let config = &cx.settings.cluster;
-    let applies = failsafe::is_on(config, cx.view()) && cx.is_native();
-    applies.then(|| tenure.sent_at + Duration::from_millis(config.native.lease_ms) / 2)
+    let lease = match cx.is_native() {
+        true => Duration::from_millis(config.native.lease_ms),
+        false => config.timing.ttl(),
+    };
+    failsafe::is_on(config, cx.view()).then(|| tenure.sent_at + lease / 2)
 }
 
 /// Whether the primary serves clients, or is about to serve them again. Grants also keep members that can reach etcd
