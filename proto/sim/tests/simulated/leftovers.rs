@@ -101,6 +101,48 @@ fn a_setting_that_an_isolated_leader_has_missed_does_not_hasten_its_standbys() {
 }
 
 #[test]
+fn a_leader_by_the_leader_key_requests_grants_in_an_outage_that_follows_another() {
+    let faults = [(EtcdDown, 0, 0, 8_065), (EtcdDown, 0, 9_340, 41_880)];
+    let mut plan = plan(3, "quorum", &faults);
+    plan.shape = Shape {
+        preset: None,
+        native: false,
+        failsafe: true,
+        ..plan.shape
+    };
+    // Requests hang, so the late responses after the first outage confirm the keys for a long time.
+    (plan.faults[0].dice, plan.faults[1].dice) = (2_529_126_284, 996_893_042);
+    for start in 0..30 {
+        let mut later = plan.clone();
+        (later.faults.iter_mut()).for_each(|fault| fault.at += start * 100 * MS);
+        with_seeds(2, later, |run| !run.reached("primary-stopped"));
+    }
+}
+
+#[test]
+fn the_checkpoint_after_a_promotion_waits_while_synchronous_mode_is_switched_off() {
+    let faults = [(PowerLoss, 0, 0, 150_000), (SyncMode, 0, 7_000, 150_000)];
+    let mut plan = plan(2, "quorum", &faults);
+    plan.faults[1].dice = 1;
+    plan.conditions.checkpoint = 166 * SEC;
+    with_seeds(10, plan, |run| run.pause < 30 * SEC);
+}
+
+#[test]
+fn a_backup_with_a_shorter_ttl_does_not_shorten_a_lease_that_a_standby_has_seen() {
+    let faults = [
+        (PowerLoss, 2, 0, 120_000),
+        (EtcdRestored, 0, 5_600, 25_830),
+        (Ttl, 0, 12_800, 36_660),
+        (EtcdDown, 0, 31_420, 5_750),
+        (Isolate, 0, 37_550, 60_000),
+    ];
+    let mut plan = plan(3, "off", &faults);
+    (plan.faults[1].dice, plan.faults[3].dice) = (1_783_894_078, 3_814_272_715);
+    passes(plan);
+}
+
+#[test]
 fn a_leader_whose_commits_wait_keeps_running_while_no_member_reaches_etcd() {
     let faults = [(EtcdDown, 0, 0, 100_000), (FlapPg, 0, 5_000, 90_000)];
     let mut plan = plan(3, "on", &faults);

@@ -87,9 +87,20 @@ fn note_shortened_lease(
     let has_fallen = last.is_some_and(|(epoch, seq)| epoch == record.epoch && seq > record.seq);
     if has_fallen || (progress.first.is_none() && is_possible) {
         progress.shortened_at = Some(now);
+        progress.wait_before_ms = progress.wait_before_ms.max(known.and_then(wait_ms));
     } else if last != progress.last {
-        progress.shortened_at = None;
+        (progress.shortened_at, progress.wait_before_ms) = (None, None);
     }
+}
+
+fn wait_ms(known: &Remembered) -> Option<u64> {
+    known.record.as_ref().map(LeaseRecord::wait_ms)
+}
+
+/// How long a lease that etcd no longer shows may last. None is longer than `ttl`, but a backup may have lowered that too.
+pub fn longest_lease(cx: &Context) -> Duration {
+    let seen = (cx.memory.etcd.wait_before_ms).max(cx.remembered().and_then(wait_ms));
+    Duration::from_millis(seen.unwrap_or(0)).max(cx.settings.cluster.timing.ttl())
 }
 
 /// Whether the disk knows a later leadership or a later `/sync`. Keys that were copied to another etcd have lower

@@ -26,4 +26,7 @@ pub struct EtcdProgress {
     /// Since when `/record` may be from a backup that shows a shorter lease than its owner has.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shortened_at: Option<MonoTime>,
+    /// The takeover wait that the disk remembered then, in milliseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wait_before_ms: Option<u64>,
 }

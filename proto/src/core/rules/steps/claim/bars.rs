@@ -151,7 +151,7 @@ pub fn unknown_cluster(cx: &mut Context) -> Option<Reason> {
         ));
     }
     let native = Duration::from_millis(cx.settings.cluster.native.wait_ms);
-    let quarantine = cx.settings.cluster.timing.ttl().max(native);
+    let quarantine = outdated::longest_lease(cx).max(native);
     let until = cx.seen.dcs.watching_since? + quarantine;
     if cx.seen.now >= until {
         return None;
@@ -186,11 +186,11 @@ pub fn lock_deleted(cx: &mut Context) -> Option<Reason> {
     ))
 }
 
-/// Guarantee S2x: the owner of a restored `/record` may have a longer lease than the key shows, but none beyond `ttl`.
+/// Guarantee S2x: the owner of a restored `/record` may have a longer lease than the key shows.
 /// The worst case: the lease was merely shortened while this agent was down, and the failover takes as long as Patroni's.
 pub fn lease_may_be_longer(cx: &mut Context) -> Option<Reason> {
     let record = &cx.view()?.record.as_ref()?.record;
-    let until = cx.memory.etcd.shortened_at? + cx.settings.cluster.timing.ttl();
+    let until = cx.memory.etcd.shortened_at? + outdated::longest_lease(cx);
     if record.state != RecordState::Held || record.owner == cx.settings.me || cx.seen.now >= until {
         return None;
     }
