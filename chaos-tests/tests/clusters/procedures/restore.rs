@@ -103,10 +103,21 @@ fn a_restore_just_after_a_failover_waits_for_the_old_leaders_wal() {
         }
         let archiver = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'archiver'";
         shell(old, &format!("kill -STOP {}", old.sql(archiver).await?))?;
-        old.sql("SELECT pg_switch_wal()").await?;
         old.sql("CREATE TABLE orders AS SELECT 7").await?;
+        old.sql("SELECT pg_switch_wal()").await?;
+        old.sql("CREATE TABLE in_the_next_segment ()").await?;
         let time = old.sql("SELECT now()").await?;
         old.lose()?;
+        wait::until("a new primary", BOOTSTRAP_LIMIT, || async {
+            for member in cluster.members() {
+                let check = member.ask("GET", "/primary", None).await;
+                if check.is_ok_and(|answer| answer.status == 200) {
+                    return Ok(());
+                }
+            }
+            Err("there is none".to_owned())
+        })
+        .await?;
         old.start()?;
         whole(&cluster).await?.sql("DROP TABLE orders").await?;
         cluster
