@@ -281,6 +281,19 @@ fn candidate(
     }
 }
 
+/// What happens to a request that was written to etcd directly.
+fn after_fallback(cluster: &Cluster) -> &'static str {
+    match cluster.leader() {
+        Some(_) => {
+            "the leader executes the request as soon as it reads etcd: watch it with `gardenctl list -W`. If its agent \
+             was restarting, it refuses the request; repeat the command then"
+        }
+        None => {
+            "there is no leader, so the candidate takes over as soon as it reads etcd: watch it with `gardenctl list -W`"
+        }
+    }
+}
+
 async fn go(
     session: &Session,
     cluster: &Cluster,
@@ -314,14 +327,7 @@ async fn go(
                 console::timestamp()
             );
             sayn!("{}", members::table(cluster));
-            let who = match cluster.leader() {
-                Some(_) => "the leader executes the request",
-                None => "there is no leader, so the candidate takes over",
-            };
-            console::hint(&format!(
-                "{who} as soon as it reads etcd: watch it with `gardenctl list -W`. A leader whose agent was \
-                 restarting refuses the request; repeat the command then"
-            ));
+            console::hint(after_fallback(cluster));
             return Ok(());
         }
     };

@@ -124,10 +124,11 @@ fn alone_after_recovery(aim: &mut Aim<'_>) {
     aim.on(Kind::GuardianKilled, aim.p, (crash, 1_000));
 }
 
-/// Only etcd is unreachable, and all members accept the primary's failsafe requests.
-fn etcd_alone(aim: &mut Aim<'_>) {
-    let span = (aim.ms(300, 1_500), aim.ms(17_000, 25_000));
-    aim.on(Kind::EtcdDown, 0, span);
+/// A switchover is requested while the leader continues without etcd, and the leader sees it much later.
+fn unseen_request(aim: &mut Aim<'_>) {
+    let span = (aim.ms(300, 1_500), aim.ms(30_000, 40_000));
+    aim.on_primary(Kind::CutEtcd, span, 0);
+    aim.on(Kind::Switchover, aim.p, (2_000, 1));
 }
 
 /// The leader lock is released while claims for it are delayed.
@@ -367,7 +368,7 @@ fn family(mutation: Mutation) -> Option<(Shape, Family)> {
         Mutation::DeadlineFromReply => (PATIENT, late_answer),
         Mutation::GuardianAbsent => (PLAIN, frozen),
         Mutation::KeepaliveTrusted => (PLAIN, switch_unheard),
-        Mutation::StaleViewTrusted => (FAILSAFE_COMPATIBLE, etcd_alone),
+        Mutation::StaleViewTrusted => (FAILSAFE, unseen_request),
         Mutation::LeaderWithoutCompare => (COMPATIBLE, late_claims),
         Mutation::RenewWithoutCompare => (PLAIN, late_renewal),
         Mutation::CheckWithoutCompare => (QUIET, unseen_challenge),

@@ -42,11 +42,6 @@ pub const COMPATIBLE: Shape = Shape {
     ..PLAIN
 };
 
-pub const FAILSAFE_COMPATIBLE: Shape = Shape {
-    native: false,
-    ..FAILSAFE
-};
-
 /// A member that has diverged is neither rewound nor reinitialized.
 pub const FENCED_UNREPAIRED: Shape = Shape {
     rewind: false,
