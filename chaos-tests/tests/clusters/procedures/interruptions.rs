@@ -86,6 +86,19 @@ pub(super) async fn go_back(cluster: &Cluster, name: &str) -> Result<()> {
         .map(drop)
 }
 
+/// A leader that is killed during its shutdown leaves no standby with all its WAL. The command must then go back, and
+/// succeed at the next attempt.
+async fn upgrade_again(cluster: &Cluster, victim: Victim) -> Result<()> {
+    let Err(failure) = cluster.ctl_ok(&UPGRADE).await else {
+        return Ok(());
+    };
+    let lacks_a_way_back = format!("{failure:#}").contains("no standby is known to have all WAL");
+    ensure!(victim == Victim::Machine && lacks_a_way_back, failure);
+    runs_version(cluster, "15").await?;
+    whole(cluster).await?;
+    cluster.ctl_ok(&UPGRADE).await.map(drop)
+}
+
 /// After the death of both, `--back` follows at once. Otherwise the command is first repeated.
 async fn upgrades(victim: Victim, layout: Layout) -> Result<()> {
     let cluster = upgradable(builder()?, layout).await?;
@@ -97,7 +110,7 @@ async fn upgrades(victim: Victim, layout: Layout) -> Result<()> {
             earlier = writer.ledger();
         }
         if victim != Victim::Both {
-            cluster.ctl_ok(&UPGRADE).await?;
+            upgrade_again(&cluster, victim).await?;
             runs_version(&cluster, "18").await?;
             has_rows(&cluster, writer.ledger()).await?;
         }
