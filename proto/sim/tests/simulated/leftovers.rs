@@ -143,6 +143,21 @@ fn a_backup_with_a_shorter_ttl_does_not_shorten_a_lease_that_a_standby_has_seen(
 }
 
 #[test]
+fn a_failover_is_not_undone_for_a_leader_whose_start_hangs_after_a_clean_stop() {
+    // The standbys miss the shutdown checkpoint.
+    let faults = [
+        (Restart, 1, 0, 1),
+        (Restart, 2, 40, 1),
+        (Restart, 0, 66, 1),
+        (DiskHangs, 0, 460, 8_000),
+    ];
+    let mut plan = plan(3, "quorum", &faults);
+    plan.conditions.stranded = true;
+    (plan.faults.iter_mut().take(3)).for_each(|fault| fault.dice = 2_011_950_877);
+    with_seeds(40, plan, |_| true);
+}
+
+#[test]
 fn a_leader_whose_commits_wait_keeps_running_while_no_member_reaches_etcd() {
     let faults = [(EtcdDown, 0, 0, 100_000), (FlapPg, 0, 5_000, 90_000)];
     let mut plan = plan(3, "on", &faults);

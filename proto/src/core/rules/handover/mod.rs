@@ -487,7 +487,11 @@ fn after_stop(cx: &mut Context) -> Reason {
         None => END_OF_WAL_LIMIT,
     };
     if cx.seen.now.since(ended) >= limit {
-        return back(cx, &candidate);
+        // Guarantee L15: a start that was interrupted for a failover may hang again.
+        return match handover.recovering && !handover.switchover {
+            true => kill::begin(cx),
+            false => back(cx, &candidate),
+        };
     }
     let whom = peers::only(&candidate);
     if peers::once(cx, &whom, ended).is_some() {
