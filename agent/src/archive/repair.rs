@@ -93,10 +93,9 @@ impl Keeper {
                     .run(own.collect(), missing.copied().collect()),
             ));
         }
-        self.report(
-            self.describe(&debts, debts.iter().all(is_held)),
-            now.since(since),
-        );
+        let are_held = debts.iter().all(is_held);
+        self.ctx.archiving.state().gap_is_closing = are_held;
+        self.report(self.describe(&debts, are_held), now.since(since));
     }
 
     fn attempt(&self, server: &Server) -> Attempt {

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 /// The archiver tries a file this many times in a row.
 const ATTEMPTS: i64 = 3;
 
-/// A gap is reported sooner than this after a change of leader, unless the agent cannot examine the archive.
-const GAP_LIMIT: Duration = Duration::from_secs(30);
+/// The longest wait for a former leader's WAL. The target of the restore may not need it.
+const GAP_LIMIT: Duration = Duration::from_secs(120);
 
 /// Recovery reaches a target time only at a later commit, so an idle primary needs one.
 const COMMIT: &str =
@@ -70,11 +70,13 @@ pub(super) async fn catch_up(programs: &Programs) -> Result<Option<Timeline>> {
 pub(super) async fn await_former_leaders(programs: &Programs, timeline: Timeline) -> Result<()> {
     let (archiving, began) = (&programs.ctx.archiving, Instant::now());
     while timeline > Timeline::FIRST && archiving.state().complete_before != Some(timeline) {
-        if let Some(gap) = archiving.gap() {
+        let is_late = began.elapsed() >= GAP_LIMIT;
+        let is_closing = archiving.state().gap_is_closing;
+        if let Some(gap) = archiving.gap().filter(|_| is_late || !is_closing) {
             bail!(gap);
         }
         ensure!(
-            began.elapsed() < GAP_LIMIT,
+            !is_late,
             "it is not known whether the former leader has archived all its WAL"
         );
         programs.doing("waiting until the former leader's WAL is archived");
