@@ -224,7 +224,7 @@ reasons! {
     HandoverBack { candidate: String } = "handover-back", "{candidate} is not known to have received all WAL: this member remains the primary, so that no commit is lost";
     /// The primary has been unable to write or to accept sessions for `garden.primary_stall_timeout`, and a healthy standby can take over.
     StepAside { trouble: String, lasted: Duration, candidate: MemberName } = "step-aside", "{trouble} (this has lasted {lasted}): requesting a failover to {candidate}";
-    /// PostgreSQL cannot shut down cleanly for a failover, so it is killed. The member with the most WAL takes over.
+    /// PostgreSQL cannot finish its shutdown or start for a failover, so it is killed. Another member takes over.
     HandoverKill = "handover-kill", "PostgreSQL does not shut down cleanly: killing it and releasing the leader lock";
     /// The leader cannot renew its lease: etcd is unreachable or has lost the lease, or the agent has stalled or was restarted. PostgreSQL is stopped, or stays stopped, before another member can lead. If the synchronous standbys are unreachable too, that is before the lease ends.
     LeaseSpent = "lease-spent", "demoted self because DCS is not accessible and I was a leader, or because the leader lease could not be renewed for another reason";

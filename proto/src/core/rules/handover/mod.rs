@@ -487,11 +487,13 @@ fn after_stop(cx: &mut Context) -> Reason {
         None => END_OF_WAL_LIMIT,
     };
     if cx.seen.now.since(ended) >= limit {
+        if handover.switchover || !handover.recovering {
+            return back(cx, &candidate);
+        }
         // Guarantee L15: a start that was interrupted for a failover may hang again.
-        return match handover.recovering && !handover.switchover {
-            true => kill::begin(cx),
-            false => back(cx, &candidate),
-        };
+        let text = format!("{candidate} lacks the last WAL: the failover may lose commits");
+        cx.log(LogLevel::Warning, text);
+        return kill::begin(cx);
     }
     let whom = peers::only(&candidate);
     if peers::once(cx, &whom, ended).is_some() {
