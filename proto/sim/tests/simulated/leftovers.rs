@@ -158,6 +158,19 @@ fn a_failover_is_not_undone_for_a_leader_whose_start_hangs_after_a_clean_stop() 
 }
 
 #[test]
+fn a_new_member_is_not_listed_while_the_lease_rests_on_the_grants_of_others() {
+    let faults = [
+        (CutEtcd, 0, 0, 40_700),
+        (Joins, 0, 12_850, 69_000),
+        (EtcdDown, 0, 13_075, 66_570),
+    ];
+    let mut plan = plan(2, "quorum", &faults);
+    (plan.faults[0].dice, plan.faults[2].dice) = (3_016_768_038, 426_164_604);
+    plan.conditions.distant = Some((plan.faults[0].node, 300 * MS));
+    with_seeds(30, plan, |_| true);
+}
+
+#[test]
 fn a_leader_whose_commits_wait_keeps_running_while_no_member_reaches_etcd() {
     let faults = [(EtcdDown, 0, 0, 100_000), (FlapPg, 0, 5_000, 90_000)];
     let mut plan = plan(3, "on", &faults);
