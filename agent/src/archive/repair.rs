@@ -94,7 +94,8 @@ impl Keeper {
             ));
         }
         let are_held = debts.iter().all(is_held);
-        self.ctx.archiving.state().gap_is_closing = are_held;
+        self.ctx.archiving.state().are_held = are_held;
+        self.ctx.archiving.state().owed = debts.iter().map(Debt::count).sum();
         self.report(self.describe(&debts, are_held), now.since(since));
     }
 

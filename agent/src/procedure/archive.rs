@@ -1,6 +1,7 @@
 //! Waits until the archive has all WAL that the primary and its predecessors have written so far.
 
 use super::programs::Programs;
+use crate::postgres::context::Archiving;
 use crate::postgres::{connect, upkeep};
 use anyhow::{Result, bail, ensure};
 use proto::wal::Timeline;
@@ -9,8 +10,8 @@ use std::time::{Duration, Instant};
 /// The archiver tries a file this many times in a row.
 const ATTEMPTS: i64 = 3;
 
-/// The longest wait for a former leader's WAL. The target of the restore may not need it.
-const GAP_LIMIT: Duration = Duration::from_secs(120);
+/// The longest wait for the next file of a former leader. The target of the restore may not need it.
+const STALL_LIMIT: Duration = Duration::from_secs(120);
 
 /// Recovery reaches a target time only at a later commit, so an idle primary needs one.
 const COMMIT: &str =
@@ -68,19 +69,64 @@ pub(super) async fn catch_up(programs: &Programs) -> Result<Option<Timeline>> {
 /// Just after a change of leader, the agents have yet to archive what the old leader has left; see [`crate::archive`].
 /// Fails if a gap remains.
 pub(super) async fn await_former_leaders(programs: &Programs, timeline: Timeline) -> Result<()> {
-    let (archiving, began) = (&programs.ctx.archiving, Instant::now());
-    while timeline > Timeline::FIRST && archiving.state().complete_before != Some(timeline) {
-        let is_late = began.elapsed() >= GAP_LIMIT;
-        let is_closing = archiving.state().gap_is_closing;
-        if let Some(gap) = archiving.gap().filter(|_| is_late || !is_closing) {
-            bail!(gap);
-        }
-        ensure!(
-            !is_late,
-            "it is not known whether the former leader has archived all its WAL"
-        );
+    let mut wait = GapWait::new(Instant::now());
+    while !wait.is_over(&programs.ctx.archiving, timeline, Instant::now())? {
         programs.doing("waiting until the former leader's WAL is archived");
         programs.pause().await?;
     }
     Ok(())
+}
+
+/// The number of owed files, and when it last fell.
+struct GapWait {
+    owed: u64,
+    since: Instant,
+}
+
+impl GapWait {
+    fn new(since: Instant) -> Self {
+        Self { owed: 0, since }
+    }
+
+    /// Whether the archive has all WAL before `timeline`. Fails if the gap does not shrink.
+    fn is_over(&mut self, archiving: &Archiving, timeline: Timeline, now: Instant) -> Result<bool> {
+        let state = archiving.state();
+        if timeline <= Timeline::FIRST || state.complete_before == Some(timeline) {
+            return Ok(true);
+        }
+        if state.owed < std::mem::replace(&mut self.owed, state.owed) {
+            self.since = now;
+        }
+        let is_stalled = now.duration_since(self.since) >= STALL_LIMIT;
+        if let Some(gap) = state.gap.as_ref().filter(|_| is_stalled || !state.are_held) {
+            bail!("{gap}");
+        }
+        ensure!(
+            !is_stalled,
+            "it is not known whether the former leader has archived all its WAL"
+        );
+        Ok(false)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restore_waits_for_as_long_as_the_gap_shrinks() {
+        let (archiving, began) = (Archiving::default(), Instant::now());
+        archiving.state().gap = Some("a gap".into());
+        archiving.state().are_held = true;
+        let mut wait = GapWait::new(began);
+        let mut at = |minute: u64, owed| {
+            archiving.state().owed = owed;
+            let now = began + Duration::from_secs(60 * minute);
+            wait.is_over(&archiving, Timeline(2), now).ok()
+        };
+        for minute in 0..=10 {
+            assert_eq!(at(minute, 100 - minute), Some(false), "minute {minute}");
+        }
+        assert_eq!([at(11, 90), at(12, 90)], [Some(false), None]);
+    }
 }

@@ -13,8 +13,10 @@ pub(crate) struct State {
     trouble: Option<String>,
     /// The files of former primaries that the archive lacks, as a message for operators.
     pub gap: Option<String>,
-    /// The running members have all those files, and are archiving them.
-    pub gap_is_closing: bool,
+    /// The number of those files.
+    pub owed: u64,
+    /// The running members have all those files.
+    pub are_held: bool,
     /// The last timeline on which the archive was found to have all files of earlier timelines.
     pub complete_before: Option<Timeline>,
     /// The operator has accepted that gap, and the ledger does not say so yet.

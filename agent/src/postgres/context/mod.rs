@@ -13,7 +13,7 @@ pub(crate) mod monitor_connection;
 pub(crate) mod progress;
 pub(crate) mod reload_retry;
 
-use archiving::Archiving;
+pub(crate) use archiving::Archiving;
 use backoff::Backoff;
 use clashes::Clashes;
 use commit_proof::CommitProof;
