@@ -187,3 +187,33 @@ fn a_stopped_standby_no_longer_publishes_the_temporary_nosync_tag() {
     assert!(publishes_nosync(standby.clone()));
     assert!(!publishes_nosync(standby.down()));
 }
+
+#[test]
+fn an_old_position_of_a_voter_that_may_not_lead_does_not_cancel_an_operators_failover() {
+    let killed = killed_for(super::requests::FAILOVER).with(|scene| {
+        for (_, value) in scene
+            .keys
+            .iter_mut()
+            .filter(|(key, _)| key.starts_with("members/"))
+        {
+            let mut record: Value = serde_json::from_str(value).expect("JSON");
+            record["garden"] = json!({"protocol": 1, "record": true, "fence": true});
+            *value = record.to_string();
+        }
+        let mut answer = scene.o.peers[&"node2".into()].clone();
+        let status = answer.status.as_mut().expect("node2 responds");
+        (status.watchdog_failed, status.age) = (true, Duration::from_secs(1));
+        scene.o.peers.insert("node3".into(), answer);
+    });
+    let releases = killed
+        .decide()
+        .0
+        .actions
+        .into_iter()
+        .filter_map(|action| match action {
+            Action::Write { txn, .. } if txn.then.contains(&Op::Delete(Key::Leader)) => Some(txn),
+            _ => None,
+        });
+    let clears = releases.map(|txn| txn.then.contains(&Op::put(Key::Failover, "{}")));
+    assert_eq!(clears.collect::<Vec<_>>(), [false]);
+}

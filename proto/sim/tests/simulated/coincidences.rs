@@ -2,7 +2,7 @@
 
 use sim::clock::{MS, SEC};
 use sim::faults::Kind::*;
-use sim::run::presets::DEFAULTS;
+use sim::run::presets::{DEFAULTS, SHORT_START};
 use sim::run::{Nursery, Plan, Shape, run};
 
 /// Every seed must pass the general checks, and one must reach `wanted`.
@@ -98,4 +98,33 @@ fn a_crashed_standby_reconnects_without_etcd_if_the_leader_key_is_the_lock() {
     };
     let faults = [(EtcdDown, 0, 0, 41_000), (PgCrash, 1, 18_500, 1)];
     passes(Plan::written(shape, &faults), 4, "failsafe");
+}
+
+#[test]
+fn a_recovering_leader_gives_way_although_one_voter_may_not_lead() {
+    for obstacle in [FailoverTag, WatchdogFails] {
+        let faults = [(PgCrash, 0, 0, 1), (obstacle, 1, 1_300, 40_000)];
+        let mut plan = Plan::written(Shape::of(&SHORT_START, 3, "quorum"), &faults);
+        plan.conditions.checkpoint = 27 * SEC;
+        passes(plan, 10, "start-too-slow");
+    }
+}
+
+/// The worst case: that voter may get the last commits alone, or be lost just as the leader gives way.
+#[test]
+fn giving_way_beside_a_voter_that_may_not_lead_loses_no_commit() {
+    for (failure, due) in [(PgCrash, 7_000), (PostmasterStopped, 33_000)] {
+        for step in 0..8 {
+            for (fault, member) in [(CutPg, 2), (PowerLoss, 1)] {
+                let faults = [
+                    (WatchdogFails, 1, 0, 90_000),
+                    (failure, 0, 2_000, 80_000),
+                    (fault, member, due + step * step * 50, 30_000),
+                ];
+                let mut plan = Plan::written(Shape::of(&SHORT_START, 3, "quorum"), &faults);
+                plan.conditions.checkpoint = 27 * SEC;
+                crate::fixed::with_seeds(2, plan, |run| run.leader.is_some());
+            }
+        }
+    }
 }

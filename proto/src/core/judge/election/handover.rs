@@ -1,6 +1,6 @@
 //! Whether a leader may step down, and in whose favour.
 
-use super::{lag, needs_votes, preference, site_of, sync_active};
+use super::{all_ours, is_final, lag, needs_votes, preference, responded, site_of, sync_active};
 use crate::config::{ClusterConfig, Tags};
 use crate::core::judge::remedy::divergence;
 use crate::core::seen::PeerAnswer;
@@ -33,6 +33,13 @@ pub struct Handover<'a> {
     pub at_least: Option<Lsn>,
     /// The leader's WAL position when the request arrived. Its published position may be `loop_wait` old.
     pub written: Lsn,
+}
+
+impl Handover<'_> {
+    /// Whether the primary works, and so sends the rest of its WAL before it hands over.
+    fn is_planned(&self) -> bool {
+        self.written != Lsn::NONE
+    }
 }
 
 /// Why a member cannot take over from a leader.
@@ -78,9 +85,9 @@ impl std::fmt::Display for Unfit {
 /// Whether a leader can hand over.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Successors {
-    /// Enough members are eligible to take over.
+    /// A member is eligible, and would get enough votes.
     pub possible: bool,
-    /// How many eligible members are required.
+    /// How many members are required: the successor and its voters.
     pub needed: usize,
     /// The eligible members, sorted by name.
     pub fit: Vec<MemberName>,
@@ -131,8 +138,33 @@ pub fn failover_possible(question: &Handover<'_>) -> Successors {
             Some(why) => result.unfit.push((name.clone(), why)),
         }
     }
-    result.possible = result.fit.len() >= result.needed;
+    result.possible = result.fit.len() + supporters(question, &result) >= result.needed;
     result
+}
+
+/// How many voters cannot lead themselves, but would vote for the eligible member with the most WAL. The worst case: one
+/// of them receives more WAL before the leader has stopped, and only that leader can win the election.
+fn supporters(question: &Handover<'_>, successors: &Successors) -> usize {
+    // A working primary waits for all voters, since its successor's commits would wait for them. We cannot rely on
+    // Patroni to count these votes.
+    if question.is_planned() || question.at_least.is_some() || !all_ours(question.view) {
+        return 0;
+    }
+    let of_voter = |name: &MemberName| {
+        responded(question.answers.get(name))
+            .filter(|status| question.view.sync.lists(name) && is_final(status) && !status.by_hand)
+    };
+    let eligible = successors.fit.iter().filter_map(of_voter);
+    let Some(best) = eligible.max_by_key(|status| (status.timeline, status.position)) else {
+        return 0;
+    };
+    let voters = successors
+        .unfit
+        .iter()
+        .filter_map(|(name, _)| of_voter(name));
+    voters
+        .filter(|voter| voter.timeline == best.timeline && voter.position <= best.position)
+        .count()
 }
 
 fn unfit(question: &Handover<'_>, name: &MemberName) -> Option<Unfit> {
@@ -200,10 +232,8 @@ pub fn best_candidate(question: &Handover<'_>) -> Option<MemberName> {
         let position = status.map_or(Lsn::NONE, |s| s.position);
         let backlog = status.map_or(0, |s| s.backlog);
         let preference = preference(question.view, name, &tags, backlog, site);
-        // A working primary sends the rest of its WAL before it hands over.
-        let planned = question.written != Lsn::NONE;
         (
-            planned.then_some(preference),
+            question.is_planned().then_some(preference),
             position,
             question.view.sync.lists(name),
             preference,
@@ -226,7 +256,7 @@ pub fn lacks_voters(
     answers: &BTreeMap<MemberName, PeerAnswer>,
 ) -> Option<String> {
     let votes = |(name, answer): &(&MemberName, &PeerAnswer)| {
-        view.sync.lists(name) && super::responded(Some(answer)).is_some()
+        view.sync.lists(name) && responded(Some(answer)).is_some()
     };
     let (have, need) = (
         answers.iter().filter(votes).count() as u64,

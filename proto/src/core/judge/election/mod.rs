@@ -231,6 +231,11 @@ fn responded(answer: Option<&PeerAnswer>) -> Option<&PeerStatus> {
     answer?.status.as_ref().filter(|status| !status.agent_only)
 }
 
+/// Whether the member is a standby that reports the end of its WAL.
+fn is_final(status: &PeerStatus) -> bool {
+    !status.is_primary && !status.lower_bound && status.position != Lsn::NONE
+}
+
 /// Whether the member could be promoted. One that could not still votes.
 fn is_candidate(status: &PeerStatus) -> bool {
     !Tags(status.tags.clone()).nofailover() && !status.watchdog_failed && !status.locked_out

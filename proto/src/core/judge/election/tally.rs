@@ -4,7 +4,7 @@ use super::{
     Ballot, Elected, Proof, Race, Verdict, claimed_timeline, comparable, initial_votes,
     is_candidate, led_last, needs_votes, peer_is_better, preference, responded, sync_active,
 };
-use super::{quorum, was_last_primary};
+use super::{is_final, quorum, was_last_primary};
 use crate::core::judge::failsafe;
 use crate::core::seen::PeerStatus;
 use crate::dcs::PgState;
@@ -51,7 +51,7 @@ pub(super) fn count(race: &Race<'_>, ballot: Ballot) -> Result<Tally, Verdict> {
             continue;
         };
         let voter = voting && view.sync.lists(&peer);
-        let is_final = !status.is_primary && !status.lower_bound && status.position != Lsn::NONE;
+        let is_final = is_final(status);
         tally.former_confirms |= voting && is_final && has_all_wal_of(race, &peer, status);
         if !is_candidate(status) {
             let confirms = is_final && peer_is_better(race, &peer, status).is_none();

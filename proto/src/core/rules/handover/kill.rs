@@ -73,8 +73,8 @@ pub fn begin(cx: &mut Context) -> Reason {
     let Some(mut round) = round.filter(|_| cx.seen.dcs.confirmed) else {
         return Reason::HandoverKill;
     };
+    round.mark_old_positions();
     let best = successor::best(cx, &round);
-    round.drop_old_positions();
     // Guarantee S3: a named candidate may take the lock without comparing WAL positions, so replace
     // a candidate that may lack commits. If no member is known to have every commit, fall back to
     // an election, which waits for such a member.

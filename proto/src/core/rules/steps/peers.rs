@@ -44,6 +44,17 @@ impl Round {
         self.awaited().next().is_none()
     }
 
+    /// Marks each WAL position that was sampled before the round began as a lower bound.
+    pub fn mark_old_positions(&mut self) {
+        let old = self
+            .answers
+            .values_mut()
+            .filter(|a| !a.tells_since(self.since));
+        for status in old.filter_map(|answer| answer.status.as_mut()) {
+            status.lower_bound = true;
+        }
+    }
+
     /// Removes the responses whose WAL position was sampled before the round began, and returns their senders.
     pub fn drop_old_positions(&mut self) -> Whom {
         let old = self

@@ -53,7 +53,7 @@ pub fn search(
     }
 }
 
-/// The best successor, if enough members are eligible.
+/// The best successor, if it would get enough votes.
 pub fn best(cx: &Context, round: &Round) -> Option<MemberName> {
     chosen(&question(cx, cx.view()?, round.answers())).ok()
 }

@@ -75,3 +75,32 @@ fn a_voter_that_has_missed_a_leadership_is_not_named_at_the_promotion() {
     assert_eq!(narrowed(2), None);
     assert_eq!(narrowed(1), Some((vec!["B".into()], 0)));
 }
+
+#[test]
+fn a_leader_hands_over_exactly_if_the_voter_that_may_not_lead_would_elect_the_other() {
+    let obstacles: [fn(&mut Situation); 4] = [
+        |s| s.status("C").tags = tags(json!({"nofailover": true})),
+        |s| s.status("C").watchdog_failed = true,
+        |s| s.status("C").locked_out = true,
+        |s| s.status("C").position = Lsn(1 << 20),
+    ];
+    let mut possible = 0;
+    for obstacle in obstacles {
+        for (position, replays) in [(50, false), (50, true), (51, false)] {
+            let mut s = voters().optime(50 << 20).answer("B", 50 << 20);
+            s = s.answer("C", position << 20).with(obstacle);
+            s.status("C").lower_bound = replays;
+            assert!(!s.handover(|_| ()).possible, "beside Patroni");
+            for member in s.view.members.values_mut() {
+                member.record.capabilities = Some(crate::core::judge::protocol::capabilities());
+            }
+            let (successors, verdict) = (s.handover(|_| ()), s.ask("B", 50 << 20));
+            assert_eq!(successors.possible, verdict.is_yes(), "{successors:?}");
+            let switchover = s.handover(|q| q.written = Lsn(50 << 20));
+            let shutdown = s.handover(|q| q.at_least = Some(Lsn(50 << 20)));
+            assert!(!switchover.possible && !shutdown.possible);
+            possible += usize::from(successors.possible);
+        }
+    }
+    assert_eq!(possible, 5);
+}
