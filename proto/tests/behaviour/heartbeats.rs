@@ -85,3 +85,24 @@ fn a_member_that_the_record_does_not_name_waits_longer_after_a_challenge() {
     assert!(!races("node3", 18_000));
     assert!(races("node3", 18_100));
 }
+
+/// Until a renewal shows that the key is not from a backup, each restart of this agent delays a failover.
+#[test]
+fn a_standby_that_remembers_a_longer_lease_asks_for_a_renewal() {
+    let challenges = |lease: u64| {
+        let earlier = under_quiet_record("node2", json!({"l_ms": lease}), 60_000);
+        let mut scene = under_quiet_record("node2", json!({}), 60_000);
+        scene.o.remembered = earlier.decide().0.standing.remember;
+        scene.o.dcs.watching_since = Some(ago(60_000));
+        let seen = HeartbeatSeen {
+            at: ago(10),
+            next: Duration::from_millis(625),
+            lease_left: Duration::from_secs(4),
+        };
+        scene.o.heartbeats.insert("node1".into(), seen);
+        let mut actions = scene.decide().0.actions.into_iter();
+        actions
+            .any(|action| matches!(action, Action::Write { task, .. } if task == Task::Challenge))
+    };
+    assert_eq!([5_000, 20_000].map(challenges), [false, true]);
+}

@@ -7,7 +7,7 @@
 //!                                                     └── unchanged for the takeover wait ──▶ the lock is free
 //! ```
 
-use super::peers;
+use super::{outdated, peers};
 use crate::core::judge::tenure::Lock;
 use crate::core::judge::transactions;
 use crate::core::rules::context::Context;
@@ -73,7 +73,8 @@ pub fn watch_leader(cx: &mut Context) {
     // A leader that has lost etcd is challenged even if it responds, because grants can be refused only for a free lock.
     // A renewal shows that these keys are not from a backup, if no heartbeat has, or if we remember a later state.
     let is_overdue = seen.is_some_and(|seen| cx.seen.now.since(seen) >= 4 * patience);
-    let suspect = cx.memory.etcd.outdated.is_some() || (cx.memory.etcd.unproved && is_overdue);
+    let unproved = cx.memory.etcd.unproved || outdated::remembers_longer_lease(cx, &entry.record);
+    let suspect = cx.memory.etcd.outdated.is_some() || (unproved && is_overdue);
     if cx.seen.now >= until || signs.failsafe_request > signs.record || suspect {
         if cx.write(Task::Challenge, challenge) {
             cx.memory.doubt.challenged();

@@ -80,9 +80,7 @@ fn note_shortened_lease(
     record: &LeaseRecord,
     now: MonoTime,
 ) {
-    let was_longer = |old: &LeaseRecord| old.epoch == record.epoch && old.l_ms > record.l_ms;
-    let is_possible = progress.newest.0 == record.epoch
-        || known.is_some_and(|known| known.record.as_ref().is_some_and(was_longer));
+    let is_possible = progress.newest.0 == record.epoch || was_longer(known, record);
     let last = progress.last.replace((record.epoch, record.seq));
     let has_fallen = last.is_some_and(|(epoch, seq)| epoch == record.epoch && seq > record.seq);
     if has_fallen || (progress.first.is_none() && is_possible) {
@@ -91,6 +89,16 @@ fn note_shortened_lease(
     } else if last != progress.last {
         (progress.shortened_at, progress.wait_before_ms) = (None, None);
     }
+}
+
+fn was_longer(known: Option<&Remembered>, record: &LeaseRecord) -> bool {
+    let old = known.and_then(|known| known.record.as_ref());
+    old.is_some_and(|old| old.epoch == record.epoch && old.l_ms > record.l_ms)
+}
+
+/// Whether `record` may be from a backup, and the disk has a longer lease of the same leader.
+pub fn remembers_longer_lease(cx: &Context, record: &LeaseRecord) -> bool {
+    cx.memory.etcd.shortened_at.is_some() && was_longer(cx.remembered(), record)
 }
 
 fn wait_ms(known: &Remembered) -> Option<u64> {

@@ -76,9 +76,10 @@ fn record(cx: &Context, view: &ClusterView) -> Option<LeaseRecord> {
         let is_needed = view.leader.is_none() || outdated::lost_lease_ends(cx) > Some(cx.seen.now);
         return before.filter(|_| is_needed).cloned();
     };
-    let same = before.filter(|before| {
-        record.challenger.is_some() && (before.epoch, before.state) == (record.epoch, record.state)
-    });
+    // Guarantee S2x: a backup may show a shorter lease than its owner has, and a restarted agent needs the longer one.
+    let keeps = record.challenger.is_some() || outdated::remembers_longer_lease(cx, record);
+    let same = before
+        .filter(|before| keeps && (before.epoch, before.state) == (record.epoch, record.state));
     tenure::is_native(view).then(|| LeaseRecord {
         seq: 0,
         ..same.unwrap_or(record).clone()
