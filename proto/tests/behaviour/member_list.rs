@@ -514,3 +514,42 @@ fn a_leader_announces_nothing_until_it_has_listed_a_second_member() {
     assert!(!announces(&["node1"]));
     assert!(announces(&["node1", "node2"]));
 }
+
+#[test]
+fn a_member_that_has_just_been_listed_waits_out_the_grants_of_the_others() {
+    let unlisted = abandoned(json!({}), &["node1", "node3"]);
+    let mut memory = unlisted.decide().1;
+    let mut claims_after = |millis| {
+        let mut listed = abandoned(json!({}), &["node1", "node2", "node3"]);
+        let now = NOW + Duration::from_millis(millis);
+        (listed.o.now, listed.o.postgres.sql_at) = (now, now);
+        (listed.o.peers.values_mut()).for_each(|answer| answer.asked_at = now);
+        listed.m = memory.clone();
+        memory = listed.decide().1;
+        rule(&listed) == "race-claim"
+    };
+    assert_eq!(
+        [1_000, 6_599, 6_600].map(&mut claims_after),
+        [false, false, true]
+    );
+}
+
+/// Otherwise a restarted agent would wait only for the lease in the backup.
+#[test]
+fn a_backup_does_not_replace_the_longer_lease_on_the_disk() {
+    let stored = |lease: u64, seq: u64, known: Option<Remembered>, memory: Memory| {
+        let changes = json!({"l_ms": lease, "seq": seq, "challenger": null});
+        let mut scene =
+            abandoned(json!({}), &["node1", "node2"]).key("record", Some(&record(changes)));
+        (scene.o.remembered, scene.m) = (known.clone().map(Into::into), memory);
+        scene.m.etcd.stored = None;
+        let (decision, memory) = scene.decide();
+        (decision.standing.remember.map(|new| *new).or(known), memory)
+    };
+    let lease = |known: &Option<Remembered>| Some(known.as_ref()?.record.as_ref()?.l_ms);
+    let (grown, memory) = stored(20_000, 9, None, Memory::default());
+    let (restored, memory) = stored(5_000, 3, grown, memory);
+    assert_eq!(lease(&restored), Some(20_000));
+    let (renewed, _) = stored(5_000, 4, restored, memory);
+    assert_eq!(lease(&renewed), Some(5_000));
+}

@@ -158,7 +158,7 @@ fn a_failover_is_not_undone_for_a_leader_whose_start_hangs_after_a_clean_stop() 
 }
 
 #[test]
-fn a_new_member_is_not_listed_while_the_lease_rests_on_the_grants_of_others() {
+fn a_new_member_does_not_take_over_while_the_lease_rests_on_the_grants_of_others() {
     let faults = [
         (CutEtcd, 0, 0, 40_700),
         (Joins, 0, 12_850, 69_000),

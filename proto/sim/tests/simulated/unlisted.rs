@@ -1,7 +1,7 @@
 //! Members that `/failsafe` does not list: when they must not take over (S20), and when they must.
 
 use crate::fixed::with_seeds;
-use sim::clock::SEC;
+use sim::clock::{MS, SEC};
 use sim::faults::Kind::{self, *};
 use sim::run::presets::USUAL;
 use sim::run::{Plan, Shape};
@@ -110,4 +110,15 @@ fn an_operator_promotes_a_lost_leader_under_a_new_name_if_the_other_member_has_d
         Plan::written(Shape::of(&USUAL, 2, "off"), &faults),
         |run| run.reached("operator-names-candidate"),
     );
+}
+
+/// The standbys refuse their grants until the new member is listed, so the leader must not delay that write.
+#[test]
+fn a_member_that_joins_while_etcd_is_slow_does_not_stop_the_primary() {
+    for later in [600, 800, 1_000, 1_200] {
+        let faults = [(EtcdLate, 0, 0, 90_000), (Joins, 0, 20_000, 1)];
+        let mut plan = Plan::written(Shape::of(&USUAL, 2, "off"), &faults);
+        plan.conditions.etcd_later = later * MS;
+        with_seeds(10, plan, |run| !run.reached("primary-stopped"));
+    }
 }

@@ -46,6 +46,7 @@ pub fn decide(o: &Observation, memory: &Memory, s: &Settings) -> (Decision, Memo
     epochs::note_epoch(&mut cx);
     outdated::take_note(&mut cx);
     by_hand::take_note(&mut cx);
+    claim::note_listing(&mut cx);
     stalls::take_note(&mut cx);
     health::take_note(&mut cx);
     preparation::take_note(&mut cx);

@@ -304,13 +304,6 @@ fn still_leader(cx: &Context) -> Vec<Compare> {
 /// has left, and that member may return.
 fn list_members(cx: &mut Context) {
     let Some(view) = cx.view() else { return };
-    // Guarantee S20: a new member has given none of the grants on which our lease still rests, and only its absence
-    // from the list keeps it from taking over. The worst case: it is no candidate until these grants have expired.
-    let granted = cx.memory.leading.failsafe_until();
-    if let Some(until) = granted.filter(|until| cx.is_native() && cx.seen.now < *until) {
-        cx.wake(until);
-        return;
-    }
     let last_read = &cx.memory.housekeeping.failsafe_members;
     if let Some(txn) = failsafe::update_list(view, cx.settings, last_read)
         && remember::has_all_members(cx, view)

@@ -47,9 +47,25 @@ pub struct Candidacy {
     failed_promotions: u32,
     #[serde(rename = "not_leading_before")]
     not_before: Option<MonoTime>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    unlisted: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    listed_at: Option<MonoTime>,
 }
 
 impl Candidacy {
+    /// Notes whether the leader may continue without our failsafe grant.
+    pub fn note_listing(&mut self, unlisted: bool, now: MonoTime) {
+        if std::mem::replace(&mut self.unlisted, unlisted) && !unlisted {
+            self.listed_at = Some(now);
+        }
+    }
+
+    /// When we saw the leader begin to need our failsafe grant. `None` if it has always needed it.
+    pub fn listed_at(&self) -> Option<MonoTime> {
+        self.listed_at
+    }
+
     /// Failed promotions since the last success or release of the lock. Separate from [`super::Starts::failed`], which
     /// every successful start as a standby resets.
     pub fn failed_promotions(&self) -> u32 {

@@ -28,6 +28,28 @@ pub fn not_in_failsafe(cx: &mut Context) -> Option<Reason> {
     })
 }
 
+/// Keeps the time for [`just_listed`]. Runs before the rules in every decision.
+pub fn note_listing(cx: &mut Context) {
+    if let Some(view) = cx.view() {
+        let unlisted = failsafe::may_continue_without(view, &cx.settings.cluster, &cx.settings.me);
+        cx.memory.candidacy.note_listing(unlisted, cx.seen.now);
+    }
+}
+
+/// Guarantee S20: the lease may rest on grants that the leader requested before it listed this member. The worst case:
+/// the leader is lost between that write and its renewal, and this member waits for the takeover wait twice.
+pub fn just_listed(cx: &mut Context) -> Option<Reason> {
+    let record = &cx.view()?.record.as_ref()?.record;
+    let until = cx.memory.candidacy.listed_at()? + Duration::from_millis(record.wait_ms());
+    if record.state != RecordState::Held || record.owner == cx.settings.me || cx.seen.now >= until {
+        return None;
+    }
+    cx.wake(until);
+    Some(not_allowed(
+        "/failsafe has only just listed this member: waiting until the last leader's lease is over",
+    ))
+}
+
 pub fn cannot_fence(cx: &mut Context) -> Option<Reason> {
     if cx.seen.watchdog_failed || !cx.seen.guardian.fit {
         let cause = match cx.seen.watchdog_failed {

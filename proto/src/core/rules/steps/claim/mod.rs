@@ -4,7 +4,7 @@
 mod bars;
 pub mod evidence;
 
-pub use bars::{granted_until, not_allowed};
+pub use bars::{granted_until, not_allowed, note_listing};
 pub use evidence::{Complete, Excluded};
 
 use self::evidence::Exclusion;
@@ -39,7 +39,7 @@ pub fn admit(cx: &mut Context, Excluded(why): Excluded) -> Result<Admitted, Reas
     }
     let needs_no_wait = cx.paused() || why == Exclusion::Operator;
     // Each condition, and whether this claim is exempt from it.
-    let table: [(Bar, bool); 10] = [
+    let table: [(Bar, bool); 11] = [
         (bars::failed_lately, false),
         (bars::tagged, false),
         (bars::locked_out, false),
@@ -53,6 +53,8 @@ pub fn admit(cx: &mut Context, Excluded(why): Excluded) -> Result<Admitted, Reas
         (bars::lease_may_be_longer, needs_no_wait),
         (bars::pause_just_ended, needs_no_wait),
         (bars::not_in_failsafe, why == Exclusion::Operator),
+        // The other kinds of exclusion do not rest on the end of the lease.
+        (bars::just_listed, why != Exclusion::LockFree),
     ];
     let mut applicable = table.into_iter().filter(|(_, exempt)| !exempt);
     applicable
