@@ -177,3 +177,26 @@ fn a_bootstrap_that_fails_gives_its_claim_back_before_the_agent_ends() {
     assert!(!after(1, unknown()));
     assert!(after(5, unknown()), "its lease ends by itself");
 }
+
+/// Otherwise a member that has once tried to claim `/initialize` would lead an emptied etcd with an outdated copy.
+#[test]
+fn only_a_clone_of_the_remote_primary_creates_a_cluster() {
+    let creates = |source: Option<Upstream>| {
+        let mut cloned = scene("node2", json!({}), json!({}));
+        cloned.keys.clear();
+        cloned.m.bootstrap.making = true;
+        cloned.o.finished = Some(Finished {
+            id: JobId(5),
+            job: Job::Clone {
+                source,
+                follow: Upstream::None,
+                basebackup_only: false,
+            },
+            at: NOW,
+            end: JobEnd::Done,
+        });
+        cloned.decide().1.bootstrap.made
+    };
+    let sources = [Some(remote()), Some(follows("node1")), None];
+    assert_eq!(sources.map(creates), [true, false, false]);
+}

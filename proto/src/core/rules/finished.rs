@@ -7,7 +7,7 @@ use crate::core::decision::{Action, LogLevel, OperatorRequest, RequestOutcome};
 use crate::core::judge::remedy;
 use crate::core::judge::tenure::Lock;
 use crate::core::seen::{
-    Bootstrap, DataDir, Failure, Finished, Job, JobEnd, Rejoin, RewindState, StopReason,
+    Bootstrap, DataDir, Failure, Finished, Job, JobEnd, Rejoin, RewindState, StopReason, Upstream,
 };
 use crate::dcs::PgRole;
 use std::time::Duration;
@@ -114,8 +114,16 @@ fn copied(cx: &mut Context, finished: &Finished) {
     }
     match finished.end {
         JobEnd::Done | JobEnd::StillStarting => {
-            // The first member of a standby cluster: its keys are written next.
-            cx.memory.bootstrap.made |= std::mem::take(&mut cx.memory.bootstrap.making);
+            // The first member of a standby cluster: its keys are written next. Any other copy belongs to an existing
+            // cluster, even if we have tried to claim `/initialize` before (guarantee S23).
+            let is_first = matches!(
+                finished.job,
+                Job::Clone {
+                    source: Some(Upstream::Remote { .. }),
+                    ..
+                }
+            );
+            cx.memory.bootstrap.made |= std::mem::take(&mut cx.memory.bootstrap.making) && is_first;
             cx.memory.is_up(PgRole::Replica);
             cx.memory.rejoin.cloned();
             cx.callback("on_start", PgRole::Replica);
