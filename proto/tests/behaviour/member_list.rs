@@ -553,3 +553,19 @@ fn a_backup_does_not_replace_the_longer_lease_on_the_disk() {
     let (renewed, _) = stored(5_000, 4, restored, memory);
     assert_eq!(lease(&renewed), Some(5_000));
 }
+
+#[test]
+fn a_recovering_leader_that_reaches_etcd_is_awaited_before_its_key_arrives() {
+    let rule_if = |reaches_etcd| {
+        let mut scene = abandoned(json!({}), &["node1", "node2"]);
+        let answer = scene.o.peers.get_mut(&"node1".into()).expect("asked");
+        answer.status = Some(PeerStatus {
+            agent_only: true,
+            starting: true,
+            reaches_etcd,
+            ..PeerStatus::default()
+        });
+        rule(&scene)
+    };
+    assert_eq!([true, false].map(rule_if), ["race-not-best", "race-claim"]);
+}

@@ -163,6 +163,7 @@ impl World {
             _ => PeerStatus {
                 agent_only: true,
                 etcd_outdated,
+                reaches_etcd: agent.o.dcs.confirmed,
                 starting: agent
                     .standing
                     .as_ref()

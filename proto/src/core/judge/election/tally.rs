@@ -177,16 +177,19 @@ fn has_all_wal_of(race: &Race<'_>, peer: &MemberName, status: &PeerStatus) -> bo
 fn recovering_leader(race: &Race<'_>) -> Option<Verdict> {
     let record = &race.view.record.as_ref()?.record;
     let (member, answer) = (
-        race.view.member(&record.owner)?,
+        race.view.member(&record.owner),
         race.answers.get(&record.owner)?,
     );
     // Its key may show the end of the start before its response does.
-    let starts = member.state.as_deref() == Some(PgState::Starting.as_str())
-        || (member.is_running() && !member.is_primary());
+    let starts = member.is_some_and(|member| {
+        member.state.as_deref() == Some(PgState::Starting.as_str())
+            || (member.is_running() && !member.is_primary())
+    });
     let recovers = match &answer.status {
-        // After an outage of etcd, its key may still be that of its previous agent.
+        // After an outage of etcd, its key may still be that of its previous agent. A slow etcd may have no key yet.
         Some(status) => {
             is_candidate(status)
+                && (member.is_some() || status.reaches_etcd)
                 && (status.lower_bound || status.starting || (starts && status.agent_only))
         }
         None => starts && answer.open && !answer.retry,
@@ -194,7 +197,9 @@ fn recovering_leader(race: &Race<'_>) -> Option<Verdict> {
     let applies = record.state == RecordState::Held
         && (race.view.failover.as_ref())
             .is_none_or(|request| request.candidate.as_ref() == Some(&record.owner))
-        && !member.trouble.is_some_and(|trouble| trouble.is_outage())
+        && !member
+            .and_then(|member| member.trouble)
+            .is_some_and(|trouble| trouble.is_outage())
         && race.config.standby_cluster.is_none();
     (applies && recovers).then(|| Verdict::LeaderRecovers {
         peer: record.owner.clone(),
