@@ -387,3 +387,46 @@ fn a_switchover_request_from_a_backup_of_etcd_is_not_executed() {
         passes(Plan::written(shape, &faults));
     }
 }
+
+#[test]
+fn an_isolated_leader_expects_a_cut_off_until_the_sync_key_is_deleted() {
+    let faults = [
+        (PowerLoss, 2, 0, 80_000),
+        (SyncMode, 0, 40_000, 12_000),
+        (Isolate, 0, 40_000, 30_000),
+    ];
+    let mut plan = plan(3, "quorum", &faults);
+    // The mode is switched off, and the leader still receives that change.
+    (plan.faults[1].dice, plan.faults[2].dice) = (3_749_503_018, 1_365_375_932);
+    plan.conditions.unattended = false;
+    with_seeds(20, plan, |run| run.promotions > 0);
+}
+
+#[test]
+fn a_restarted_agent_does_not_take_the_deadline_of_a_longer_lease_for_a_recent_contact() {
+    let faults = [
+        (AgentCrash, 1, 10_134, 1_500),
+        (Isolate, 0, 15_490, 41_000),
+        (AgentCrash, 0, 16_020, 7_000),
+    ];
+    let mut plan = plan(2, "quorum", &faults);
+    plan.faults[1].dice = 271_301_216;
+    for _ in 0..20 {
+        (plan.faults.iter_mut()).for_each(|fault| fault.at += 100 * MS);
+        with_seeds(2, plan.clone(), |run| run.promotions > 0);
+    }
+}
+
+/// The worst case of that doubt: the contact was recent, and the network stalls as the agent starts.
+#[test]
+fn a_restarted_agent_keeps_its_patience_after_the_lease_was_shortened() {
+    let faults = [
+        (AgentCrash, 1, 10_000, 1_500),
+        (EtcdDown, 0, 15_500, 60_000),
+        (AgentCrash, 0, 45_000, 300),
+        (CutAgents, 0, 45_200, 1_200),
+    ];
+    with_seeds(10, plan(2, "quorum", &faults), |run| {
+        !run.reached("primary-stopped")
+    });
+}

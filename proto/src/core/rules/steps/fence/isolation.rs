@@ -14,6 +14,7 @@ use crate::core::seen::{HeldRecord, Host, PeerAnswer, Task, TaskResult};
 use crate::dcs::ClusterView;
 use crate::ids::{Epoch, MemberName, Revision};
 use crate::time::MonoTime;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 /// Whether the standbys may be taking over. Also sets when the health checks begin to fail.
@@ -24,7 +25,8 @@ pub(super) fn may_be_replaced(cx: &mut Context, tenure: &Tenure) -> bool {
     else {
         return false;
     };
-    let (extended, length) = last_extension(cx, tenure, &held);
+    let (between, length) = last_extension(cx, tenure, &held);
+    let (extended, at_the_latest) = between.into_inner();
     let limit = cut_offs::silence_limit(
         u64::try_from(length.as_millis()).unwrap_or(u64::MAX),
         config,
@@ -42,7 +44,8 @@ pub(super) fn may_be_replaced(cx: &mut Context, tenure: &Tenure) -> bool {
         .memory
         .fencing
         .had_contact(granted.unwrap_or_default().max(extended));
-    if cut_offs::not_applicable(view, cx.settings).is_some() {
+    // Our `synchronous_mode` may be outdated. Commits wait, and standbys may take over, for as long as `/sync` exists.
+    if !view.sync.is_active() || cut_offs::impossible(view, config).is_some() {
         return false;
     }
     if view.sync.standbys.is_empty() && !cx.sync_write_is_open() {
@@ -63,6 +66,8 @@ pub(super) fn may_be_replaced(cx: &mut Context, tenure: &Tenure) -> bool {
     let reached = last_reached(cx, tenure.epoch, extended, &voters, needed);
     let due = cx.memory.fencing.had_contact(reached) + limit;
     cx.unchallenged_until = Some(due - unnoticed);
+    // A doubt suffices to fail the health checks, but not to stop the primary (guarantee L12).
+    let due = due.max(at_the_latest + limit);
     cx.wake_in(peers::FIRST_RESULTS);
     if now < due {
         // No earlier request may delay the last one.
@@ -75,19 +80,27 @@ pub(super) fn may_be_replaced(cx: &mut Context, tenure: &Tenure) -> bool {
     peers::once(cx, &voters, due).is_some() && !cx.memory.stalls.has_just_ended(now)
 }
 
-/// When the lease was last extended, and the length by which the standbys wait.
-fn last_extension(cx: &Context, tenure: &Tenure, held: &HeldRecord) -> (MonoTime, Duration) {
+/// The period in which the lease was last extended, and the length by which the standbys wait.
+fn last_extension(
+    cx: &Context,
+    tenure: &Tenure,
+    held: &HeldRecord,
+) -> (RangeInclusive<MonoTime>, Duration) {
     let stored = cx.remembered().and_then(|known| known.record.as_ref());
     if let (Some(record), Some(armed)) = (stored, cx.seen.guardian.armed)
         && held.modified == Revision::default()
     {
         // An agent that has started without etcd assumes a short lease, which would make a grown one look recent.
-        let length = Duration::from_millis(record.l_ms);
-        return (armed.deadline - length, length);
+        // The deadline may even be from before the lease was shortened; the takeover wait then still covers it.
+        let native = &cx.settings.cluster.native;
+        let margin = native.wait_ms.saturating_sub(native.lease_ms);
+        let longest = record.wait_ms().saturating_sub(margin).max(record.l_ms);
+        let [longest, length] = [longest, record.l_ms].map(Duration::from_millis);
+        return (armed.deadline - longest..=armed.deadline - length, length);
     }
     // A renewal with a shorter lease may have been committed without a response.
     let wanted = cx.memory.stalls.lease_wanted.unwrap_or(held.length);
-    (tenure.sent_at, wanted.min(held.length))
+    (tenure.sent_at..=tenure.sent_at, wanted.min(held.length))
 }
 
 /// The last time at which fewer than `needed` of the voters were out of reach; at least `since`.
