@@ -6,7 +6,7 @@ use super::super::network::{ETCD, Plane};
 use super::super::postgres::Run;
 use super::super::world::World;
 use proto::core::judge::failsafe;
-use proto::core::seen::Job;
+use proto::core::seen::{Job, Task};
 use std::collections::BTreeSet;
 
 /// The time for querying the standbys and stopping the server, once a recovery has lasted too long.
@@ -30,6 +30,8 @@ pub struct Harm {
     /// Members that have reported a divergence, and those that have released the lock after a crash, with their branch.
     diverged: BTreeSet<(usize, usize)>,
     handed_over: BTreeSet<(usize, usize)>,
+    /// The servers that were down when a member last sent a claim. A slow etcd may grant it seconds later.
+    down_at_claim: BTreeSet<usize>,
 }
 
 /// For how long the condition has held without interruption.
@@ -143,6 +145,15 @@ impl World {
                     );
                 }
             }
+            "race-claim"
+                if !self.nodes[n]
+                    .agent
+                    .as_ref()
+                    .is_some_and(|a| a.o.in_flight.contains(&Task::Lock)) =>
+            {
+                let is_down = |m: &usize| self.nodes[*m].pg.run == Run::Gone;
+                harm.down_at_claim = (0..self.nodes.len()).filter(is_down).collect();
+            }
             "shutdown-done" => harm.standby_lost_at = self.now,
             "lease-spent" if self.nodes[n].pg.writable() => self.outage_justifies_the_stop(),
             _ => {}
@@ -228,7 +239,11 @@ impl World {
                 && (theirs.branch, theirs.replay) == place
                 && self.net.both(Plane::Agent, n, m)
         };
-        let backlog = self.conditions.checkpoint > 0 && disk.replay + (1 << 20) < disk.flush;
+        // A promotion that is repeated after a crash follows no new election.
+        let agent = self.nodes[n].agent.as_ref();
+        let is_first = agent.is_some_and(|agent| agent.m.candidacy.failed_promotions() == 0);
+        let backlog =
+            is_first && self.conditions.checkpoint > 0 && disk.replay + (1 << 20) < disk.flush;
         let all_may_lead = self.config.synchronous_mode != proto::config::SyncMode::On;
         // `/history` cannot show that a number was skipped because of a promotion by hand.
         if lost.is_some()
@@ -265,6 +280,7 @@ impl World {
                     .is_some()
                 // The choice was made when the lock was taken, which may be long before the promotion.
                 && self.checks.taken_at > self.checks.changed_at + REACTION
+                && !self.checks.harm.down_at_claim.contains(&m)
                 && self.answers_rest(m)
                 // A server that hangs is replaced (L14).
                 && !self.hangs(m)
