@@ -359,12 +359,13 @@ async fn go(
     Ok(())
 }
 
-/// Returns the old leader if its PostgreSQL is not yet streaming from the new leader.
+/// Returns the old leader if its agent responds, and its PostgreSQL is not yet streaming from the new leader.
 fn coming_back<'c>(before: &'c Cluster, now: &Cluster) -> Option<&'c MemberName> {
     let old = before.leader().filter(|old| now.leader() != Some(*old))?;
     let (_, record) = now.member(old.as_str())?;
     let streams = record.replication_state.as_deref() == Some("streaming");
-    (!streams && now.leader().is_some()).then_some(old)
+    let responds = record.state.as_deref() != Some(SILENT);
+    (!streams && responds && now.leader().is_some()).then_some(old)
 }
 
 /// Advice after a refusal. The text of the refusal is not changed, because scripts match it.

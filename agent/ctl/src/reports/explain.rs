@@ -58,6 +58,9 @@ pub async fn explain(session: &Session, args: Explain) -> CtlResult<()> {
             print(&problem.text, INDENT);
         }
         if !silent {
+            if let Some(trouble) = record.trouble {
+                print(&format!("{trouble}. {}", trouble.advice()), INDENT);
+            }
             for line in own_words(session, &cluster, name, record).await {
                 print(&line, INDENT);
             }
@@ -81,7 +84,7 @@ pub async fn explain(session: &Session, args: Explain) -> CtlResult<()> {
             ),
             None => String::from("To restore writes now"),
         };
-        print(&format!("{when}: {}.", way_out.text(&facts.scope)), 0);
+        print(&format!("{when}: {}.", way_out.text(&facts)), 0);
     }
     print(&format!("Failover: {}.", verdict::failover_line(&facts)), 0);
     Ok(())

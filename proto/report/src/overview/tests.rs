@@ -101,7 +101,7 @@ fn only_a_leader_that_works_is_expected_to_finish_its_promotion() {
 fn a_primary_without_its_agent_must_be_stopped_before_a_failover() {
     let mut facts = cluster(&json!({"leader": null, "members/a": null}));
     let needs_stop = |facts: &Facts| {
-        let advice = WayOut::of(facts).expect("no leader").text("demo");
+        let advice = WayOut::of(facts).expect("no leader").text(facts);
         let forecast = verdict::failover_line(facts);
         (
             advice.contains("--old-primary-is-down"),
@@ -302,5 +302,29 @@ fn a_planned_change_that_is_stuck_is_critical() {
             Ok(json!({"job": "restart", "rule_seconds": seconds})),
         );
         assert_eq!(Overview::of(&facts).severity, severity);
+    }
+}
+
+#[test]
+fn the_forecast_advises_no_other_failover_than_the_way_out() {
+    let barred = json!({"tags": {"nofailover": true}});
+    let tagged =
+        json!({"leader": null, "members/a": null, "members/b": barred, "members/c": barred});
+    let candidate = |text: String| text.split_once("--candidate ")?.1.chars().next();
+    for (changes, wanted) in [
+        (json!({"members/a": {"state": "stopped"}}), Some('c')),
+        (tagged, None),
+        (
+            json!({"members/a": {"state": "stopped"}, "members/c": {"receive_lsn": 9_000_001},
+            "config": {"synchronous_mode": true}, "sync": {"leader": "a", "sync_standby": "b"}}),
+            Some('b'),
+        ),
+    ] {
+        let facts = cluster(&changes);
+        let advice = WayOut::of(&facts).expect("no primary").text(&facts);
+        assert_eq!(
+            [advice, verdict::failover_line(&facts)].map(candidate),
+            [wanted; 2]
+        );
     }
 }

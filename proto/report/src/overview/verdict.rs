@@ -1,7 +1,7 @@
 //! Describes the state of the cluster and the failover forecast in sentences.
 
 use super::forecast::{self, Blocker, Forecast, Loss};
-use super::{Facts, Severity};
+use super::{Facts, Severity, WayOut};
 use crate::rest::cluster::is_promoting;
 use crate::rest::live::SILENT;
 use proto::config::Tags;
@@ -136,13 +136,15 @@ fn remedy(facts: &Facts, blocker: Blocker) -> String {
         Blocker::EtcdFull => String::from("`gardenctl doctor` shows how to free space"),
         Blocker::RecordUnreadable => String::from("Correct or delete the key"),
         Blocker::Paused if facts.leader().is_none() => format!(
-            "Make sure that PostgreSQL of the last leader is down, then run `gardenctl resume {} --old-primary-is-down`",
+            "Make sure that PostgreSQL of the last leader is down, then run `gardenctl resume {} --old-primary-is-down` to end the pause",
             facts.scope
         ),
         Blocker::Paused => format!("`gardenctl resume {}` ends the pause", facts.scope),
         Blocker::Forgotten => {
-            let best = most_advanced(facts, forecast::candidates(facts));
-            let by_hand = best.map(|best| format!(". If it is lost, run {}", by_hand(facts, best)));
+            let best = advised(facts)
+                .or_else(|| most_advanced(facts, forecast::candidates(facts)).cloned());
+            let by_hand =
+                best.map(|best| format!(". If it is lost, run {}", by_hand(facts, &best)));
             format!(
                 "Only the last leader resumes by itself{}",
                 by_hand.unwrap_or_default()
@@ -154,10 +156,8 @@ fn remedy(facts: &Facts, blocker: Blocker) -> String {
             String::from("Wait until the cluster has been created")
         }
         Blocker::NoStandby | Blocker::NoCandidate => {
-            let running = facts.standbys().filter(|(_, record)| record.is_running());
-            let best = most_advanced(facts, running.map(|(name, _)| name).collect());
-            let by_hand = best.map(|best| {
-                let command = by_hand(facts, best);
+            let by_hand = advised(facts).map(|best| {
+                let command = by_hand(facts, &best);
                 format!(". If that is impossible, run {command}; the last commits may be lost")
             });
             match with_all_commits(facts) {
@@ -249,7 +249,8 @@ pub fn successor(facts: &Facts) -> String {
         Forecast::Unknown => return format!("Repair {leader}: {UNKNOWN}"),
     };
     let (Some(first), who) = (names.first(), either(&names)) else {
-        return format!("No member can take over, so repair {leader}");
+        let manual = advised(facts).map_or("", |_| ". Only a manual failover can replace it");
+        return format!("No member can take over, so repair {leader}{manual}");
     };
     let record = facts.leader_record();
     let Some(record) = record.filter(|record| record.state.as_deref() != Some(SILENT)) else {
@@ -260,7 +261,8 @@ pub fn successor(facts: &Facts) -> String {
     };
     // Suggest a manual command, because the leader's agent responds and keeps renewing the lease
     // even though its PostgreSQL is not working.
-    let command = by_hand(facts, first);
+    let advised = advised(facts).filter(|name| names.contains(name));
+    let command = by_hand(facts, advised.as_ref().unwrap_or(first));
     let limit = facts.config.native.primary_stall_timeout;
     match record.trouble.is_some_and(Trouble::is_outage) && limit.0 > 0 {
         true => format!(
@@ -287,6 +289,14 @@ fn without_leader(facts: &Facts, forecast: &Forecast) -> String {
         ),
         Forecast::None(blocker) => blocked(facts, *blocker),
         Forecast::Unknown => format!("At the moment {UNKNOWN}"),
+    }
+}
+
+/// The candidate of the way out, so that one report never advises two.
+fn advised(facts: &Facts) -> Option<MemberName> {
+    match WayOut::of(facts)? {
+        WayOut::Failover { candidate, .. } => Some(candidate),
+        _ => None,
     }
 }
 

@@ -3,7 +3,7 @@
 use super::{EtcdState, Facts};
 use crate::rest::live::SILENT;
 use proto::config::Tags;
-use proto::core::judge::{election, failsafe};
+use proto::core::judge::{election, failsafe, tenure};
 use proto::dcs::{MemberRecord, Trouble};
 use proto::ids::MemberName;
 
@@ -58,6 +58,7 @@ impl WayOut {
             (
                 !is_tagged(record),
                 record.timeline,
+                is_complete(facts, name, record),
                 record.position(),
                 facts.view.sync.lists(name),
             )
@@ -88,7 +89,14 @@ impl WayOut {
     }
 
     /// The advice, without a final full stop.
-    pub fn text(&self, scope: &str) -> String {
+    pub fn text(&self, facts: &Facts) -> String {
+        let (scope, view) = (&facts.scope, &facts.view);
+        // Patroni may have led since without changing `/record`.
+        let record = view.record.as_ref().filter(|_| tenure::is_native(view));
+        let name = record.map_or_else(String::new, |entry| format!(" ({})", entry.record.owner));
+        let check = format!(
+            "make sure that PostgreSQL of the last leader{name} is down and stays down, then "
+        );
         match self {
             Self::Failover {
                 candidate,
@@ -96,14 +104,14 @@ impl WayOut {
                 is_complete,
             } => {
                 let (first, option) = match old_primary_is_down {
-                    true => (
-                        "make sure that PostgreSQL of the last leader is down and stays down, then ",
-                        " --old-primary-is-down",
-                    ),
+                    true => (check.as_str(), " --old-primary-is-down"),
                     false => ("", ""),
                 };
                 let loss = match is_complete {
                     true => String::from("No synchronous commit is lost"),
+                    false if facts.config.pause => String::from(
+                        "Acknowledged commits may be lost, and the cluster stays paused",
+                    ),
                     false => String::from(
                         "Acknowledged commits may be lost; starting the lost members instead avoids that",
                     ),
@@ -113,10 +121,10 @@ impl WayOut {
                 )
             }
             Self::RemoveTag(name) => format!(
-                "remove the tag nofailover or failover_priority from the file of {name}, then run `gardenctl reload {scope} {name}`. Asynchronous commits that it has not received are lost"
+                "remove the tag nofailover or failover_priority from the file of {name}, then run `gardenctl reload {scope} {name}`. No synchronous commit is lost, but the last asynchronous ones may be"
             ),
             Self::Resume => format!(
-                "make sure that PostgreSQL of the last leader is down and stays down, then run `gardenctl resume {scope} \
+                "{check}run `gardenctl resume {scope} \
                  --old-primary-is-down`, so that the agents start PostgreSQL and elect a leader. No synchronous commit is lost"
             ),
             Self::StartMember => String::from(
