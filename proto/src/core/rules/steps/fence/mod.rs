@@ -25,7 +25,7 @@ use crate::core::judge::tenure::{Lock, Tenure};
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
 use crate::core::seen::{Job, Sql, StopMode, StopReason, Task};
-use crate::dcs::PgRole;
+use crate::dcs::{PgRole, Trouble};
 use crate::time::MonoTime;
 use std::time::Duration;
 
@@ -176,8 +176,9 @@ fn demote(cx: &mut Context, why: StopReason, mode: StopMode, reason: Reason) -> 
             }
         ) && !running.goes_down()
     });
-    if serves_clients && guardian.armed.is_none() && guardian.killing_since.is_none() {
-        // The stop began in pause, and its first checkpoint may take minutes.
+    let hangs = cx.is_stopping() && cx.memory.trouble.is_some_and(Trouble::hangs);
+    if (serves_clients || hangs) && guardian.armed.is_none() && guardian.killing_since.is_none() {
+        // A pause has removed the deadline, and this stop may take minutes or never end.
         cx.push(Action::Fence);
     }
     (!cx.is_stopping() && !cx.seen.requests.shutdown).then(|| stop::stop_for(cx, why, mode, reason))
