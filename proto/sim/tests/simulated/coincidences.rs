@@ -128,3 +128,30 @@ fn giving_way_beside_a_voter_that_may_not_lead_loses_no_commit() {
         }
     }
 }
+
+/// The leader counts its silence from that contact, so its standby must do the same.
+#[test]
+fn a_leader_that_renews_during_a_cut_off_and_is_isolated_again_does_not_overlap() {
+    let faults = [
+        (DiskLost, 2, 2_119, 29_380),
+        (CutAfterWrite, 0, 7_520, 4_130),
+        (Isolate, 0, 24_719, 8_327),
+        (CutAfterWrite, 0, 29_934, 50_000),
+    ];
+    let mut plan = Plan::written(Shape::of(&DEFAULTS, 3, "on"), &faults);
+    let dice = [1_932_616_563, 547_585_171, 656_068_903, 510_907_278];
+    (plan.faults.iter_mut().zip(dice)).for_each(|(fault, dice)| fault.dice = dice);
+    plan.conditions.unattended = true;
+    passes(plan, 50, "suspect");
+}
+
+#[test]
+fn a_hanging_primary_that_has_outlasted_a_pause_is_killed() {
+    let faults = [
+        (PostmasterStopped, 0, 0, 120_000),
+        (Pause, 0, 5_000, 3_500),
+        (Shutdown, 0, 6_300, 4_900),
+    ];
+    let plan = Plan::written(Shape::of(&DEFAULTS, 3, "on"), &faults);
+    crate::fixed::with_seeds(10, plan, |run| run.promotions > 0 && run.pause < 30 * SEC);
+}

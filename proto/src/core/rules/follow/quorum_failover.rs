@@ -106,13 +106,14 @@ fn cut_off_state(
     cx.probe(Duration::from_millis(200));
     cx.wake_in(Duration::from_millis(200));
     let cut_off_at = cx.memory.suspicion.cut_off_since(cx.seen.now);
+    let has_returned = doubt::Signs::of(cx, leader, entry).leads() > Some(cut_off_at);
     // Reconnect even if enough standbys have disconnected: perhaps none of them may lead, and commits wait for us.
-    if doubt::Signs::of(cx, leader, entry).leads() > Some(cut_off_at)
-        && cx.seen.now.since(cut_off_at) >= QUORUM_GRACE
-        && cx.may(Task::CutOff)
-    {
+    if has_returned && cx.seen.now.since(cut_off_at) >= QUORUM_GRACE && cx.may(Task::CutOff) {
         let why = format!("{leader} is alive and no member has taken over");
-        return withdraw::withdraw(cx, epoch, why);
+        let reason = withdraw::withdraw(cx, epoch, why);
+        // The leader's return must count until the withdrawal has succeeded.
+        cx.memory.suspicion.cuts_off(cut_off_at);
+        return reason;
     }
     if view
         .fences
@@ -125,6 +126,11 @@ fn cut_off_state(
             cx.push(Action::CutOff(epoch));
         }
         return Reason::WaitPromises { have: 0, need };
+    }
+    // Guarantee S2x: the leader counts its isolation from that contact, and would not stop in time. The worst case: it
+    // is lost again at once, and the wait for its silence begins again.
+    if has_returned {
+        return claim::not_allowed("the leader has responded again");
     }
     take_over(cx, view, epoch, need)
 }

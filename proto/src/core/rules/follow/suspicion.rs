@@ -39,7 +39,10 @@ pub fn suspect(
     let silence = allowed_silence(cx, entry);
     let first_look = renewal_limit(cx, entry).map(|limit| seen + limit);
     if first_look.is_none_or(|at| now < at) {
-        cx.memory.suspicion = Suspicion::default();
+        // A cut-off that is being stored must remain older than this renewal.
+        if !cx.seen.in_flight.contains(&Task::CutOff) {
+            cx.memory.suspicion = Suspicion::default();
+        }
         cx.wake(first_look?);
         return None;
     }
