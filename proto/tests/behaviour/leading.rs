@@ -153,7 +153,10 @@ fn a_cut_off_is_withdrawn_when_the_leader_confirms_that_it_leads() {
             .key("record", Some(&record.to_string()))
             .key("fence/node3", None)
             .with(|scene| {
-                scene.m.suspicion.cuts_off(MonoTime(NOW.0 - 5_000_000_000));
+                scene
+                    .m
+                    .suspicion
+                    .cuts_off(MonoTime(NOW.0 - 5_000_000_000), 3);
                 let status = PeerStatus {
                     lease_left: lease_left.map(Duration::from_secs),
                     ..PeerStatus::default()
@@ -170,6 +173,31 @@ fn a_cut_off_is_withdrawn_when_the_leader_confirms_that_it_leads() {
     assert_eq!(rule(Some(7)), "withdraw");
     assert_eq!(rule(Some(1)), "wait-promises", "its lease runs out");
     assert_eq!(rule(None), "wait-promises", "it does not lead");
+}
+
+/// An etcd server may be lost with the leader's machine, and the new watch then shows the old `/record` again.
+#[test]
+fn only_a_renewal_since_the_cut_off_prevents_the_takeover() {
+    let rule = |renewals: u64| {
+        let mut scene = cut_off("node2", json!({}), [100, 100], [json!({}), json!({})]);
+        let entry = scene
+            .seen()
+            .dcs
+            .view
+            .and_then(|view| view.record)
+            .expect("a record");
+        let before = NOW - Duration::from_secs(1);
+        scene
+            .m
+            .suspicion
+            .cuts_off(before, entry.record.seq - renewals);
+        scene.o.dcs.record_seen = Some(RecordSeen {
+            modified: entry.modified,
+            since: NOW,
+        });
+        scene.job().0
+    };
+    assert_eq!([0, 1].map(rule), ["fenced-claim", "race-not-allowed"]);
 }
 
 /// Nobody has led for a minute. node3 looks at a request that names node2, which answers.

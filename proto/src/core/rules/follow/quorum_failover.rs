@@ -105,14 +105,15 @@ fn cut_off_state(
     let need = u32::try_from(needed(view, &cx.settings.cluster)).unwrap_or(u32::MAX);
     cx.probe(Duration::from_millis(200));
     cx.wake_in(Duration::from_millis(200));
-    let cut_off_at = cx.memory.suspicion.cut_off_since(cx.seen.now);
-    let has_returned = doubt::Signs::of(cx, leader, entry).leads() > Some(cut_off_at);
+    let (cut_off_at, seq) = (cx.memory.suspicion).cut_off_since(cx.seen.now, entry.record.seq);
+    let has_returned =
+        entry.record.seq != seq || doubt::Signs::of(cx, leader, entry).leads() > Some(cut_off_at);
     // Reconnect even if enough standbys have disconnected: perhaps none of them may lead, and commits wait for us.
     if has_returned && cx.seen.now.since(cut_off_at) >= QUORUM_GRACE && cx.may(Task::CutOff) {
         let why = format!("{leader} is alive and no member has taken over");
         let reason = withdraw::withdraw(cx, epoch, why);
         // The leader's return must count until the withdrawal has succeeded.
-        cx.memory.suspicion.cuts_off(cut_off_at);
+        cx.memory.suspicion.cuts_off(cut_off_at, seq);
         return reason;
     }
     if view

@@ -77,7 +77,7 @@ pub fn suspect(
         }
     };
     if cx.may(Task::CutOff) {
-        cx.memory.suspicion.cuts_off(now);
+        cx.memory.suspicion.cuts_off(now, entry.record.seq);
         cx.push(Action::CutOff(entry.record.epoch));
     }
     Some(Reason::Suspect {

@@ -143,9 +143,9 @@ impl Signs {
         }
     }
 
-    /// When we last learned that the leader still leads.
+    /// When the leader last confirmed directly that it still leads.
     pub fn leads(&self) -> Option<MonoTime> {
-        self.confirmed.max(self.record).max(self.failsafe_request)
+        self.confirmed.max(self.failsafe_request)
     }
 
     /// When the leader's agent was last known to run, even if its lease is about to expire.

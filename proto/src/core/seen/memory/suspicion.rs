@@ -11,6 +11,9 @@ pub struct Suspicion {
     /// When this standby decided to disconnect from the leader of this epoch.
     #[serde(rename = "promised_at")]
     cut_off_at: Option<MonoTime>,
+    /// The `seq` of `/record` at that time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    cut_off_seq: Option<u64>,
     /// Since when enough standbys have been disconnected from the old leader for a takeover.
     quorum_since: Option<MonoTime>,
 }
@@ -26,14 +29,17 @@ impl Suspicion {
         *self.since.get_or_insert(now)
     }
 
-    /// Notes that a cut-off is ordered.
-    pub fn cuts_off(&mut self, now: MonoTime) {
-        self.cut_off_at = Some(now);
+    /// Notes that a cut-off is ordered, while `/record` has this `seq`.
+    pub fn cuts_off(&mut self, now: MonoTime, seq: u64) {
+        (self.cut_off_at, self.cut_off_seq) = (Some(now), Some(seq));
     }
 
-    /// When the cut-off was ordered, or when a restarted agent first found it on disk.
-    pub fn cut_off_since(&mut self, now: MonoTime) -> MonoTime {
-        *self.cut_off_at.get_or_insert(now)
+    /// When the cut-off was ordered, or when a restarted agent first found it on disk, and the `seq` then.
+    pub fn cut_off_since(&mut self, now: MonoTime, seq: u64) -> (MonoTime, u64) {
+        (
+            *self.cut_off_at.get_or_insert(now),
+            *self.cut_off_seq.get_or_insert(seq),
+        )
     }
 
     /// Notes that there are enough cut-offs for a takeover, and returns since when.
