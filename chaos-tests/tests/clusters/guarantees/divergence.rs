@@ -4,6 +4,7 @@ use crate::networked::{Fixture, scene};
 use anyhow::{Result, ensure};
 use chaos_tests::{Fault, session, steps, wait};
 use serde_json::{Value, json};
+use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -24,6 +25,31 @@ fn a_member_that_has_diverged_is_not_elected() {
         scene.does_not_lead(0, Duration::from_secs(10)).await?;
         new.start()?;
         scene.writes_on(&[1]).await
+    });
+}
+
+#[test]
+fn a_switchover_waits_for_a_slow_rewind() {
+    scene(3, json!({ "synchronous_mode": "quorum" }), async |scene| {
+        scene.lists("node2,node3").await?;
+        let old = scene.member(0)?;
+        let (script, done) = (old.dir.join("slow_rewind"), old.dir.join("rewound"));
+        let text = format!(
+            "#!/bin/sh\n[ \"$1\" = --help ] && exit\nsleep 15\n{}/pg_rewind \"$@\" && touch {}\n",
+            scene.cluster.binaries().postgres.display(),
+            done.display()
+        );
+        std::fs::write(&script, text)?;
+        std::fs::set_permissions(&script, PermissionsExt::from_mode(0o755))?;
+        old.edit(&json!({"postgresql": {"bin_name": {"pg_rewind": script}}}))?;
+        steps::diverge(&scene.cluster, 0).await?;
+        old.lose()?;
+        scene.writes_on(&[1, 2]).await?;
+        old.start()?;
+        old.logs("saving diverged WAL").await?;
+        scene.cluster.ctl_ok(&["switchover", "--force"]).await?;
+        ensure!(done.exists(), "the leader has stopped during the rewind");
+        scene.recovers_without_loss().await
     });
 }
 

@@ -140,3 +140,34 @@ fn a_restart_request_ends_when_the_start_that_serves_it_times_out() {
     plan.conditions.checkpoint = 60 * SEC;
     always(plan, |run| run.reached("starting"));
 }
+
+/// The old leader returns at 20 s. It needs minutes for its recovery and for the rewind.
+fn planned_during_a_rewind(kind: Kind, at: u64, more: &[(Kind, usize, u64, u64)]) -> Plan {
+    let faults = [(Isolate, 0, 0, 20_000), (kind, 1, at, 200_000)];
+    let mut plan = large(3, "off", &[&faults, more].concat());
+    plan.faults[1].primary = true;
+    plan
+}
+
+/// An interrupted `pg_rewind` leaves a data directory that only a new clone can replace.
+#[test]
+fn a_planned_stop_waits_for_a_rewind() {
+    for kind in [Switchover, Restart] {
+        for at in (25_000..150_000).step_by(20_000) {
+            always(planned_during_a_rewind(kind, at, &[]), |run| {
+                !run.reached("left-alone")
+            });
+        }
+    }
+}
+
+/// The worst case of that wait: the member never reports the end.
+#[test]
+fn a_switchover_continues_if_the_member_is_lost_during_its_rewind() {
+    for at in (65_000..150_000).step_by(20_000) {
+        let lost = [(PowerLoss, 0, at + 1_000, 400_000)];
+        always(planned_during_a_rewind(Switchover, at, &lost), |run| {
+            run.promotions == 2
+        });
+    }
+}

@@ -130,6 +130,9 @@ pub struct MemberRecord {
     /// A problem of the member's machine. Patroni does not publish this.
     #[serde(default)]
     pub trouble: Option<Trouble>,
+    /// The member is being rewound. Patroni does not publish this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub rewinding: bool,
 }
 
 impl MemberRecord {
@@ -175,6 +178,7 @@ impl MemberRecord {
             trouble: map
                 .get("garden_trouble")
                 .and_then(|v| Trouble::deserialize(v).ok()),
+            rewinding: flag("garden_rewinding"),
         })
     }
 
@@ -232,6 +236,10 @@ impl MemberRecord {
         put("pause", self.pause.then_some(Value::Bool(true)));
         put("garden", self.capabilities.map(|c| json!(c)));
         put("garden_trouble", self.trouble.map(|t| json!(t)));
+        put(
+            "garden_rewinding",
+            self.rewinding.then_some(Value::Bool(true)),
+        );
         Value::Object(map).to_string()
     }
 

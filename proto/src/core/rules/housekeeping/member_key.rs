@@ -109,6 +109,7 @@ fn member_record(cx: &Context) -> MemberRecord {
         pause: cx.paused(),
         capabilities: Some(protocol::capabilities()),
         trouble: cx.memory.trouble,
+        rewinding: (cx.seen.job.as_ref()).is_some_and(|j| matches!(j.job, Job::Rewind { .. })),
     }
 }
 

@@ -16,7 +16,7 @@ const SHORT: Duration = Duration::from_millis(500);
 /// No checkpoint follows one that took this share of the previous one.
 const STAGNANT: f64 = 0.8;
 
-/// Orders the next checkpoint, and returns whether no more are needed. While the successors are `awaited`, only the
+/// Orders the next checkpoint, and returns whether no more are needed. While other members are `awaited`, only the
 /// first one runs, because each checkpoint causes full-page writes that they would have to replay.
 pub fn suffice(cx: &mut Context, rounds: &mut Checkpoints, awaited: bool, once: bool) -> bool {
     if cx.seen.in_flight.contains(&Task::Checkpoint) {

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! CHECKPOINT ─────────────────────┬─▶ CHECKPOINT, until one is short ─▶ pause the poolers ─▶ stop
-//! successors replay and prewarm ──┘
+//! successors replay and prewarm ──┤
+//! running rewinds end ────────────┘
 //! ```
 //!
 //! No guarantee depends on a preparation, and no job runs during it, so the rules for a failed primary stay in force.
@@ -12,7 +13,7 @@ mod successors;
 
 use super::context::Context;
 use super::hold::{self, Gate};
-use super::steps::peers;
+use super::steps::{peers, successor};
 use crate::core::decision::LogLevel;
 use crate::core::seen::{Preparation, Sql, Task, Urgency};
 use crate::dcs::{PlannedChange, Trouble};
@@ -132,7 +133,10 @@ fn advance(cx: &mut Context, preparation: &mut Preparation, once: bool) -> bool 
             && cx.seen.now.since(preparation.since) >= UNAWAITED_LIMIT;
         let skips = (stops && urgency == Urgency::Now) || (is_late && cx.is_asynchronous());
         if !skips {
-            let awaited = !once && !is_late && !successors::are_ready(cx, preparation);
+            let may_wait = !once && !is_late;
+            preparation.rewinding = rewinding(cx, preparation).filter(|_| may_wait);
+            let awaited = (may_wait && !successors::are_ready(cx, preparation))
+                || preparation.rewinding.is_some();
             if !checkpoints::suffice(cx, &mut preparation.checkpoints, awaited, once) {
                 return false;
             }
@@ -149,6 +153,13 @@ fn advance(cx: &mut Context, preparation: &mut Preparation, once: bool) -> bool 
         ) && ready_at < cx.seen.now
             && !cx.seen.in_flight.contains(&Task::Sync)
             && !cx.seen.in_flight.contains(&Task::Failover))
+}
+
+/// A member that would need a new clone if our stop interrupted its `pg_rewind`. The worst case: the rewind hangs, and
+/// the stop begins [`successor::CATCH_UP_MAX`] later.
+fn rewinding(cx: &Context, preparation: &Preparation) -> Option<MemberName> {
+    let (name, _) = (cx.view()?.members.iter()).find(|(_, member)| member.record.rewinding)?;
+    (cx.seen.now.since(preparation.since) < successor::CATCH_UP_MAX).then(|| name.clone())
 }
 
 fn log_end(cx: &mut Context, preparation: &Preparation) {

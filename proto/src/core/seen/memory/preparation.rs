@@ -27,6 +27,9 @@ pub struct Preparation {
     pub prewarming: Option<bool>,
     /// When the successors were ready, or were no longer awaited.
     pub successors_ready: Option<MonoTime>,
+    /// A member whose rewind is awaited.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rewinding: Option<MemberName>,
     /// When all work had ended.
     pub ready_at: Option<MonoTime>,
 }
@@ -58,6 +61,7 @@ impl Preparation {
             backlog: None,
             prewarming: None,
             successors_ready: None,
+            rewinding: None,
             ready_at: None,
         }
     }
@@ -76,6 +80,7 @@ impl fmt::Display for Preparation {
             self.backlog
                 .map(|(bytes, _)| format!("{} MB to replay", megabytes(bytes))),
             (self.prewarming == Some(true)).then(|| String::from("prewarming")),
+            (self.rewinding.as_ref()).map(|name| format!("waiting for the rewind of {name}")),
             predicted.map(|time| format!("a stop would take {}", human(time))),
         ];
         let parts: Vec<String> = parts.into_iter().flatten().collect();
