@@ -171,3 +171,16 @@ fn a_switchover_continues_if_the_member_is_lost_during_its_rewind() {
         });
     }
 }
+
+#[test]
+fn a_stopping_agent_waits_for_the_rewind_of_its_only_standby() {
+    for at in (25_000..150_000).step_by(20_000) {
+        // Only the first leader runs under a simulated systemd, which waits for its agent.
+        let faults = [
+            (Switchover, 0, 0, 1),
+            (Isolate, 1, 200_000, 20_000),
+            (Shutdown, 0, 200_000 + at, 200_000),
+        ];
+        always(large(2, "off", &faults), |run| !run.reached("left-alone"));
+    }
+}

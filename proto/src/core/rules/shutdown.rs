@@ -90,8 +90,9 @@ fn prepare(cx: &mut Context) -> Option<Reason> {
         && cx.seen.guardian.alive
         && cx.seen.now < soft_deadline
         && cx.memory.stepping_down.is_none();
+    let has_work = !successors.is_empty() || preparation::rewinding(cx).is_some();
     // `/sync` is empty for a moment when a synchronous standby is replaced.
-    if (successors.is_empty() && !cx.memory.prepares(PlannedChange::Stop)) || !leads {
+    if (!has_work && !cx.memory.prepares(PlannedChange::Stop)) || !leads {
         return None;
     }
     let planned = PlannedStop {

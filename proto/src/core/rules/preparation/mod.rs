@@ -134,7 +134,8 @@ fn advance(cx: &mut Context, preparation: &mut Preparation, once: bool) -> bool 
         let skips = (stops && urgency == Urgency::Now) || (is_late && cx.is_asynchronous());
         if !skips {
             let may_wait = !once && !is_late;
-            preparation.rewinding = rewinding(cx, preparation).filter(|_| may_wait);
+            let has_time = cx.seen.now.since(preparation.since) < successor::CATCH_UP_MAX;
+            preparation.rewinding = rewinding(cx).filter(|_| may_wait && has_time);
             let awaited = (may_wait && !successors::are_ready(cx, preparation))
                 || preparation.rewinding.is_some();
             if !checkpoints::suffice(cx, &mut preparation.checkpoints, awaited, once) {
@@ -157,9 +158,9 @@ fn advance(cx: &mut Context, preparation: &mut Preparation, once: bool) -> bool 
 
 /// A member that would need a new clone if our stop interrupted its `pg_rewind`. The worst case: the rewind hangs, and
 /// the stop begins [`successor::CATCH_UP_MAX`] later.
-fn rewinding(cx: &Context, preparation: &Preparation) -> Option<MemberName> {
+pub fn rewinding(cx: &Context) -> Option<MemberName> {
     let (name, _) = (cx.view()?.members.iter()).find(|(_, member)| member.record.rewinding)?;
-    (cx.seen.now.since(preparation.since) < successor::CATCH_UP_MAX).then(|| name.clone())
+    Some(name.clone())
 }
 
 fn log_end(cx: &mut Context, preparation: &Preparation) {

@@ -20,13 +20,14 @@ pub fn are_ready(cx: &mut Context, preparation: &mut Preparation) -> bool {
         return true;
     }
     let warm = are_warm(cx, preparation);
-    // Replay is judged after the first checkpoint, which may take minutes.
-    let first_runs =
-        preparation.checkpoints.count == 0 || cx.seen.in_flight.contains(&Task::Checkpoint);
-    if first_runs {
+    // Replay is judged after the first checkpoint and after rewinds, which may take minutes.
+    let is_early = preparation.checkpoints.count == 0
+        || cx.seen.in_flight.contains(&Task::Checkpoint)
+        || preparation.rewinding.is_some();
+    if is_early {
         preparation.backlog = None;
     }
-    if !have_replayed(cx, preparation) || !warm || first_runs {
+    if !have_replayed(cx, preparation) || !warm || is_early {
         return false;
     }
     if let Some((bytes, _)) = preparation.backlog.take() {
