@@ -141,10 +141,8 @@ fn remedy(facts: &Facts, blocker: Blocker) -> String {
         ),
         Blocker::Paused => format!("`gardenctl resume {}` ends the pause", facts.scope),
         Blocker::Forgotten => {
-            let best = advised(facts)
-                .or_else(|| most_advanced(facts, forecast::candidates(facts)).cloned());
-            let by_hand =
-                best.map(|best| format!(". If it is lost, run {}", by_hand(facts, &best)));
+            let best = most_advanced(facts, forecast::candidates(facts));
+            let by_hand = best.map(|best| format!(". If it is lost, run {}", by_hand(facts, best)));
             format!(
                 "Only the last leader resumes by itself{}",
                 by_hand.unwrap_or_default()
@@ -292,7 +290,7 @@ fn without_leader(facts: &Facts, forecast: &Forecast) -> String {
     }
 }
 
-/// The candidate of the way out, so that one report never advises two.
+/// The candidate of the way out, so that the forecast does not advise a second one.
 fn advised(facts: &Facts) -> Option<MemberName> {
     match WayOut::of(facts)? {
         WayOut::Failover { candidate, .. } => Some(candidate),
