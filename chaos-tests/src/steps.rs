@@ -43,6 +43,18 @@ pub async fn switchover(
     before: &Settled,
     candidate: Option<usize>,
 ) -> Result<Measured> {
+    // A cluster counts as settled with its first voter, but the leader refuses a candidate that is none yet.
+    let has_voters = cluster.synchronous() == "quorum" && !before.synchronous.is_empty();
+    if let Some(index) = candidate.filter(|index| has_voters && !before.synchronous.contains(index))
+    {
+        wait::until("the candidate", SETTLE_LIMIT, || async {
+            let votes = cluster.look().await?.synchronous.contains(&index);
+            votes
+                .then_some(())
+                .ok_or(String::from("it is not synchronous"))
+        })
+        .await?;
+    }
     let leader = cluster.member(before.leader)?.name.clone();
     let candidate = candidate.map(|index| cluster.member(index).map(|m| m.name.clone()));
     let candidate = candidate.transpose()?;
