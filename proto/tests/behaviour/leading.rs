@@ -35,6 +35,7 @@ fn cut_off(me: &str, more: Value, ends: [u64; 2], tags: [Value; 2]) -> Fixture {
         .key("record", Some(&record.to_string()))
         .key("sync", Some(&sync.to_string()))
         .with(|scene| {
+            scene.m.suspicion.cuts_off(NOW, 3);
             scene.o.postgres.cut_off_epoch = Some(EPOCH);
             scene.o.postgres.wal_epoch = EPOCH;
             scene.o.postgres.conf.get_or_insert_default().upstream = Upstream::None;
@@ -198,6 +199,43 @@ fn only_a_renewal_since_the_cut_off_prevents_the_takeover() {
         scene.job().0
     };
     assert_eq!([0, 1].map(rule), ["fenced-claim", "race-not-allowed"]);
+}
+
+#[test]
+fn a_renewal_since_the_cut_off_still_counts_after_an_interrupted_watch() {
+    let mut scene = cut_off("node2", json!({}), [100, 100], [json!({}), json!({})]);
+    scene.m.suspicion.cuts_off(NOW, 2);
+    scene.o.dcs.confirmed = false;
+    scene.m = scene.decide().1;
+    scene.o.dcs.confirmed = true;
+    assert_eq!(scene.job().0, "race-not-allowed");
+}
+
+#[test]
+fn a_response_since_the_cut_off_still_counts_when_the_leader_is_silent_again() {
+    let mut scene = cut_off("node2", json!({}), [100, 100], [json!({}), json!({})]);
+    scene.m.suspicion.cuts_off(NOW - Duration::from_secs(1), 3);
+    let silent = scene.o.clone();
+    let heartbeat = proto::core::seen::HeartbeatSeen {
+        at: NOW,
+        next: Duration::from_secs(1),
+        lease_left: Duration::from_secs(8),
+    };
+    scene.o.heartbeats.insert("node1".into(), heartbeat);
+    (scene.m, scene.o) = (scene.decide().1, silent);
+    assert_eq!(scene.job().0, "race-not-allowed");
+}
+
+/// The leader may have renewed just before the restart, and counts its isolation from then.
+#[test]
+fn an_agent_that_finds_a_cut_off_waits_for_the_silence_of_the_leader_again() {
+    let rule = |found_ago: u64| {
+        let mut scene = cut_off("node2", json!({}), [100, 100], [json!({}), json!({})]);
+        scene.m.suspicion = proto::core::seen::Suspicion::default();
+        (scene.m.suspicion).cut_off_since(NOW - Duration::from_secs(found_ago), 3);
+        scene.job().0
+    };
+    assert_eq!([1, 8].map(rule), ["race-not-allowed", "fenced-claim"]);
 }
 
 /// Nobody has led for a minute. node3 looks at a request that names node2, which answers.

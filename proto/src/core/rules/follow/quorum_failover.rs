@@ -22,8 +22,8 @@ use crate::core::judge::cut_offs::{may_vote, needed, not_applicable, of_a_leader
 use crate::core::judge::election;
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
-use crate::core::rules::steps::{claim, doubt, outdated, withdraw};
-use crate::core::seen::{SqlSample, Suspicion, Task};
+use crate::core::rules::steps::{claim, doubt, outdated, peers, withdraw};
+use crate::core::seen::{SqlSample, Task};
 use crate::dcs::ClusterView;
 use crate::dcs::{RecordEntry, RecordState};
 use crate::ids::{Epoch, MemberName};
@@ -44,13 +44,13 @@ pub fn consider(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -> Op
     let entry = view.record.as_ref()?;
     note_epoch(cx, entry, leader, sample);
     if !cx.seen.dcs.confirmed || outdated::is_outdated(cx) {
-        cx.memory.suspicion = Suspicion::default();
+        cx.memory.suspicion.interrupt();
         return None;
     }
     let is_cut_off = cx.seen.postgres.cut_off_epoch == Some(entry.record.epoch);
     let paused = cx.paused().then_some("the cluster is paused");
     if let Some(why) = not_applicable(view, cx.settings).or(paused) {
-        cx.memory.suspicion = Suspicion::default();
+        cx.memory.suspicion.interrupt();
         return is_cut_off.then(|| withdraw::withdraw(cx, entry.record.epoch, why.to_owned()));
     }
     if is_cut_off {
@@ -106,15 +106,13 @@ fn cut_off_state(
     cx.probe(Duration::from_millis(200));
     cx.wake_in(Duration::from_millis(200));
     let (cut_off_at, seq) = (cx.memory.suspicion).cut_off_since(cx.seen.now, entry.record.seq);
-    let has_returned =
+    let is_back =
         entry.record.seq != seq || doubt::Signs::of(cx, leader, entry).leads() > Some(cut_off_at);
+    let has_returned = cx.memory.suspicion.has_returned(is_back);
     // Reconnect even if enough standbys have disconnected: perhaps none of them may lead, and commits wait for us.
     if has_returned && cx.seen.now.since(cut_off_at) >= QUORUM_GRACE && cx.may(Task::CutOff) {
         let why = format!("{leader} is alive and no member has taken over");
-        let reason = withdraw::withdraw(cx, epoch, why);
-        // The leader's return must count until the withdrawal has succeeded.
-        cx.memory.suspicion.cuts_off(cut_off_at, seq);
-        return reason;
+        return withdraw::withdraw(cx, epoch, why);
     }
     if view
         .fences
@@ -132,6 +130,12 @@ fn cut_off_state(
     // is lost again at once, and the wait for its silence begins again.
     if has_returned {
         return claim::not_allowed("the leader has responded again");
+    }
+    // The previous agent may have seen such a contact. The worst case: a dead leader counts as merely silent.
+    if cx.memory.suspicion.is_inherited()
+        && cx.seen.now < cut_off_at + suspicion::allowed_silence(cx, entry) + peers::FIRST_RESULTS
+    {
+        return claim::not_allowed("the leader may have responded before this agent started");
     }
     take_over(cx, view, epoch, need)
 }

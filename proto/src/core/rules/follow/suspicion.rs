@@ -15,7 +15,7 @@ use crate::core::judge::cut_offs;
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
 use crate::core::rules::steps::{doubt::Signs, peers};
-use crate::core::seen::{Host, SqlSample, Suspicion, Task, TaskResult};
+use crate::core::seen::{Host, SqlSample, Task, TaskResult};
 use crate::dcs::txn::TxnOutcome;
 use crate::dcs::{Compare, Key, RecordEntry, Txn};
 use crate::ids::MemberName;
@@ -39,10 +39,7 @@ pub fn suspect(
     let silence = allowed_silence(cx, entry);
     let first_look = renewal_limit(cx, entry).map(|limit| seen + limit);
     if first_look.is_none_or(|at| now < at) {
-        // A cut-off that is being stored must remain older than this renewal.
-        if !cx.seen.in_flight.contains(&Task::CutOff) {
-            cx.memory.suspicion = Suspicion::default();
-        }
+        cx.memory.suspicion.interrupt();
         cx.wake(first_look?);
         return None;
     }
@@ -89,7 +86,7 @@ pub fn suspect(
 
 /// How long the leader may be silent. An isolated leader stops by its own settings (guarantee S2x), and may have missed
 /// a change. The worst case: a shorter limit takes effect only at the next renewal.
-fn allowed_silence(cx: &mut Context, entry: &RecordEntry) -> Duration {
+pub(super) fn allowed_silence(cx: &mut Context, entry: &RecordEntry) -> Duration {
     let config = &cx.settings.cluster;
     let limit = cut_offs::silence_limit(entry.record.l_ms, config);
     let renewal = (entry.record.epoch, entry.record.seq);

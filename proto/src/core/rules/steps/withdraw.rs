@@ -5,7 +5,7 @@ use crate::core::decision::Action;
 use crate::core::judge::transactions;
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
-use crate::core::seen::{DataDir, Suspicion, Task};
+use crate::core::seen::{DataDir, Task};
 use crate::ids::Epoch;
 
 /// Allows streaming again once a new leader has taken over: withdraws the recorded disconnection in etcd, then on disk.
@@ -29,7 +29,7 @@ pub fn withdraw_if_over(cx: &mut Context) -> Option<Reason> {
 /// Withdraws our recorded disconnection from the leader. This is always safe: the transaction fails
 /// if a takeover has already relied on the disconnection.
 pub fn withdraw(cx: &mut Context, cut_off_epoch: Epoch, why: String) -> Reason {
-    cx.memory.suspicion = Suspicion::default();
+    cx.memory.suspicion.interrupt();
     if cx.may(Task::CutOff) {
         cx.push(Action::Withdraw(cut_off_epoch));
     }
