@@ -508,27 +508,57 @@ fn a_silent_primary_that_cannot_see_etcd_after_a_pause_is_stopped() {
     assert_eq!(silent(json!({}), PgRole::Replica).job(), stays);
 }
 
-#[test]
-fn a_primary_that_has_missed_its_successor_does_not_take_the_lock_in_pause() {
+/// In pause, node1 runs as the primary of timeline 1, although node2 has led on timeline 2. The lock is free, and node1
+/// has last seen it held by `last`.
+fn replaced_primary(last: &str) -> Fixture {
     let record = json!({"v": 1, "owner": "node2", "epoch": 3, "state": "released", "seq": 3, "session": "other",
         "members": ["node1", "node2", "node3"], "l_ms": 5000, "w_ms": 5600});
-    for (last, claims) in [("node1", false), ("node2", true)] {
-        let scene = crate::requests::asked("{}", paused())
-            .key("leader", None)
-            .key("record", Some(&record.to_string()))
-            .key(
-                "history",
-                Some(r#"[[1, 50, "no recovery target specified"]]"#),
-            )
-            .with(|scene| {
-                scene.m.last_locked = Some(
-                    LastLocked {
-                        leader: Some(last.into()),
-                        ..LastLocked::default()
-                    }
-                    .into(),
-                )
-            });
-        assert_eq!(scene.job().0 != "paused-free", claims, "{last}");
-    }
+    let history = r#"[[1, 50, "no recovery target specified"]]"#;
+    let last = LastLocked {
+        leader: Some(last.into()),
+        ..LastLocked::default()
+    };
+    crate::requests::asked("{}", paused())
+        .key("leader", None)
+        .key("record", Some(&record.to_string()))
+        .key("history", Some(history))
+        .with(|scene| scene.m.last_locked = Some(last.into()))
+}
+
+#[test]
+fn a_primary_that_has_missed_its_successor_does_not_take_the_lock_in_pause() {
+    assert_eq!(replaced_primary("node1").job().0, "paused-free");
+    assert_ne!(replaced_primary("node2").job().0, "paused-free");
+}
+
+#[test]
+fn a_primary_that_has_never_followed_its_successor_leads_in_pause_only_on_request() {
+    let mut scene = replaced_primary("node2");
+    let (epoch, native) = (Epoch(2), true);
+    scene.o.postgres.wal_epoch = epoch;
+    scene.o.postgres.led = Some(proto::core::seen::Led { epoch, native });
+    assert_eq!(scene.job().0, "paused-free");
+    let named = scene.key("failover", Some(r#"{"member": "node1"}"#));
+    assert_eq!(named.job().0, "race-claim");
+}
+
+/// A successor that was already a primary has reserved no later timeline.
+#[test]
+fn a_replaced_primary_on_the_newest_timeline_does_not_take_the_lock_in_pause() {
+    let rule = |promoted: &str| {
+        let history = json!([[
+            1,
+            50,
+            "no recovery target specified",
+            "2026-01-01T00:00:00+00:00",
+            promoted
+        ]]);
+        let mut scene = replaced_primary("node1").key("history", Some(&history.to_string()));
+        if let Sql::Sample(sample) = &mut scene.o.postgres.sql {
+            sample.timeline = Some(Timeline(2));
+        }
+        scene.o.postgres.wal_epoch = Epoch(2);
+        scene.job().0
+    };
+    assert_eq!(["node1", "node2"].map(rule), ["paused-free", "race-claim"]);
 }

@@ -84,9 +84,12 @@ fn primary(cx: &mut Context, sample: &SqlSample) -> Reason {
             Some(true) => {}
         }
     }
-    match cx.paused() {
-        true => Reason::PausedFree,
-        false => fence::depose(cx),
+    if !cx.paused() {
+        return fence::depose(cx);
+    }
+    match cx.request().zip(claim::evidence::second_primary(cx)) {
+        Some((request, why)) => handover::refuse(cx, request, why),
+        None => Reason::PausedFree,
     }
 }
 
@@ -101,7 +104,7 @@ fn refuse_a_second_primary(
     if !cx.is_named() || request.old_primary_is_down {
         return None;
     }
-    if let Some(why) = failsafe::second_primary(view, &cx.settings.cluster, &cx.settings.me) {
+    if let Some(why) = claim::evidence::second_primary(cx) {
         return Some(handover::refuse(cx, request, why));
     }
     let record = view.record.as_ref().map(|entry| entry.record.state);

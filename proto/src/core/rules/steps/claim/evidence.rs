@@ -1,8 +1,8 @@
 //! The two kinds of evidence that a claim needs. Each constructor checks what its result stands for.
 
-use crate::core::judge::cut_offs;
 use crate::core::judge::election::{Elected, Proof};
 use crate::core::judge::tenure::Lock;
+use crate::core::judge::{cut_offs, failsafe};
 use crate::core::rules::context::Context;
 use crate::core::rules::steps::{epochs, outdated};
 use crate::core::seen::{ControlState, SqlSample};
@@ -78,14 +78,37 @@ pub fn running_primary(cx: &Context, sample: &SqlSample) -> Option<(Excluded, Co
     let proof = match up_to_date && epochs::led_last(cx) {
         true => Proof::LedLast,
         false => {
-            (cx.paused() && (up_to_date || !missed_a_leader(cx))).then_some(Proof::Operator)?
+            let by_hand = up_to_date && !has_reserved(cx, sample);
+            let is_chosen = by_hand || !missed_a_leader(cx) || is_requested(cx);
+            (cx.paused() && is_chosen).then_some(Proof::Operator)?
         }
     };
     let fits = cx.lock == Lock::Free && !sample.in_recovery && cx.foreign_system().is_none();
     fits.then_some((Excluded(Exclusion::Ourselves), Complete(proof)))
 }
 
-/// Whether another member has led while this one still took itself for the leader. No operator has chosen its primary.
+/// Whether this member has reserved its timeline as the leader, so that no promotion by hand has created it.
+fn has_reserved(cx: &Context, sample: &SqlSample) -> bool {
+    let promotion = cx.view().and_then(|view| view.last_promotion());
+    promotion.is_some_and(|(timeline, by)| {
+        sample.timeline == Some(timeline) && by.is_some_and(|by| cx.settings.me.same_standby(by))
+    })
+}
+
+/// Whether a request names this member, and would leave no second primary (guarantee S24).
+fn is_requested(cx: &Context) -> bool {
+    outdated::is_named(cx) && second_primary(cx).is_none()
+}
+
+/// Why a request that names this member could leave a second primary, unless the operator has ruled that out.
+pub fn second_primary(cx: &Context) -> Option<String> {
+    cx.request()
+        .filter(|request| cx.is_named() && !request.old_primary_is_down)?;
+    failsafe::second_primary(cx.view()?, &cx.settings.cluster, &cx.settings.me)
+}
+
+/// Whether another member has led since this one, which has not followed it. That its primary runs then shows no choice
+/// by an operator. The worst case: an operator who starts it on purpose must also request a failover.
 fn missed_a_leader(cx: &Context) -> bool {
     let last = cx
         .memory
@@ -96,7 +119,9 @@ fn missed_a_leader(cx: &Context) -> bool {
         .view()
         .and_then(|view| view.record.as_ref())
         .filter(|_| cx.is_native());
-    last == Some(&cx.settings.me)
+    let led = cx.memory.leading.led().or(cx.seen.postgres.led);
+    let wrote_its_wal = led.is_some_and(|led| led.epoch >= cx.seen.postgres.wal_epoch);
+    (last == Some(&cx.settings.me) || wrote_its_wal)
         && record.is_some_and(|entry| entry.record.owner != cx.settings.me)
 }
 
