@@ -307,8 +307,12 @@ close() {
     local names
     staged || return 0
     forget nodes haproxy supabase
-    mapfile -t names < <(docker ps --filter "label=com.docker.compose.project=$(setting COMPOSE_PROJECT_NAME)" --format '{{.Names}}' | grep -v -- -etcd-)
-    [ "${#names[@]}" -eq 0 ] || docker stop "${names[@]}" >/dev/null
+    # Docker completes the starts that an interrupted step has requested, so containers may appear meanwhile.
+    while true; do
+        mapfile -t names < <(docker ps --filter "label=com.docker.compose.project=$(setting COMPOSE_PROJECT_NAME)" --format '{{.Names}}' | grep -v -- -etcd-)
+        [ "${#names[@]}" -gt 0 ] || break
+        docker stop "${names[@]}" >/dev/null || die "Docker cannot stop the new stack"
+    done
     say "the new stack is stopped, except etcd; /opt/gardenos-prod/scripts/compose logs on the server still shows its logs"
 }
 

@@ -4,6 +4,7 @@
 
 failure_checks() {
     unlocks_first
+    stops_late_containers
     names_missing_primary
     names_stopped_nodes
     drops_misspelt_extension
@@ -41,6 +42,14 @@ END
         >"$dir/log" 2>&1 </dev/null || die "a deployment with a failed step succeeds"
     [ "$(paste -sd ' ' "$dir/events")" = 'unlocked stopped' ] || die "the old database stays locked while the new stack stops"
     reports 'released the locks on the old database after' cat "$dir/log"
+}
+
+# The second container appears while the first one stops.
+stops_late_containers() {
+    RUNNING=$work/running on_mock_host 'staged() { :; }; forget() { :; }; setting() { :; }
+        docker() { case $* in ps*) cat "$RUNNING" ;; *first) echo second >"$RUNNING" ;; *) : >"$RUNNING" ;; esac; }
+        echo first >"$RUNNING"; close' >/dev/null
+    [ ! -s "$work/running" ] || die "a container that was starting survives the stop of the new stack"
 }
 
 names_missing_primary() {
