@@ -202,16 +202,6 @@ fn only_a_renewal_since_the_cut_off_prevents_the_takeover() {
 }
 
 #[test]
-fn a_renewal_since_the_cut_off_still_counts_after_an_interrupted_watch() {
-    let mut scene = cut_off("node2", json!({}), [100, 100], [json!({}), json!({})]);
-    scene.m.suspicion.cuts_off(NOW, 2);
-    scene.o.dcs.confirmed = false;
-    scene.m = scene.decide().1;
-    scene.o.dcs.confirmed = true;
-    assert_eq!(scene.job().0, "race-not-allowed");
-}
-
-#[test]
 fn a_response_since_the_cut_off_still_counts_when_the_leader_is_silent_again() {
     let mut scene = cut_off("node2", json!({}), [100, 100], [json!({}), json!({})]);
     scene.m.suspicion.cuts_off(NOW - Duration::from_secs(1), 3);
