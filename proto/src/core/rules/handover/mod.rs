@@ -275,12 +275,15 @@ fn choose_and_stop(cx: &mut Context, record: &FailoverRecord) -> Option<Reason> 
 fn announce_and_stop(cx: &mut Context, record: &FailoverRecord, candidate: &MemberName) -> Reason {
     // The schedule is dropped, so that the request is due for every member, whatever its clock shows.
     if record.candidate.as_ref() != Some(candidate) || record.scheduled_at.is_some() {
-        if let Some(handover) = &mut cx.memory.handover {
-            handover.candidate = Some(candidate.clone());
-        }
+        // An earlier write may still arrive. If we had forgotten its candidate, that would count as the operator's
+        // choice, which is never reviewed.
+        let candidate = match &mut cx.memory.handover {
+            Some(handover) => handover.candidate.get_or_insert(candidate.clone()).clone(),
+            None => candidate.clone(),
+        };
         cx.write(
             Task::Failover,
-            transactions::name_candidate(record, candidate),
+            transactions::name_candidate(record, &candidate),
         );
         return Reason::HandoverPreparing {
             what: format!("writing {candidate} to /failover as the candidate"),
