@@ -568,3 +568,23 @@ fn demotion_to_a_standby_cluster_has_no_stop_timeout() {
     };
     assert_eq!(why, StopReason::DemoteCluster);
 }
+
+/// Only a candidate of the leader's own choice is replaced if it does not catch up.
+#[test]
+fn a_choice_that_changes_while_it_is_written_remains_the_leaders_own() {
+    let mut scene = asked(r#"{"leader":"node1"}"#, json!({}));
+    scene.m = scene.decide().1;
+    let chosen = scene
+        .o
+        .peers
+        .get_mut(&proto::ids::MemberName::from("node2"));
+    chosen
+        .and_then(|answer| answer.status.as_mut())
+        .expect("a response")
+        .position = Lsn(99);
+    scene.m = scene.decide().1;
+    // The first write arrives, with another revision.
+    scene.m.handover.as_mut().expect("a handover").request = Revision(4);
+    let (_, memory) = scene.key("failover", Some(SWITCHOVER)).decide();
+    assert!(memory.handover.expect("a handover").may_choose_again);
+}
