@@ -34,6 +34,8 @@ pub struct Requests {
     requests: BTreeMap<u64, T>,
     /// The time of the switchover or failover request.
     handover: T,
+    /// How many commits preceded that request.
+    commits_before: usize,
     /// For each leader, when it began to prepare a stop, and when it last did so.
     preparations: BTreeMap<usize, (T, T)>,
 }
@@ -41,7 +43,14 @@ pub struct Requests {
 impl World {
     /// Fails the run if a job executes a request that is too old.
     pub fn is_timely(&mut self, n: usize, job: &Job) {
+        let is_still_down = self.nodes[n].pg.run != crate::postgres::Run::Running
+            && self.commits.len() == self.people.commits_before;
         let asked = match job {
+            // Guarantee L15: a failover remains the way out for as long as the outage lasts.
+            Job::Stop {
+                why: StopReason::ManualFailover,
+                ..
+            } if is_still_down => None,
             Job::Restart {
                 request: Some(id), ..
             }
@@ -362,6 +371,7 @@ impl World {
 
     pub fn write_request(&mut self, value: String) {
         self.people.handover = self.now;
+        self.people.commits_before = self.commits.len();
         self.write_by_hand(Op::put(Key::Failover, value));
     }
 

@@ -155,3 +155,22 @@ fn a_hanging_primary_that_has_outlasted_a_pause_is_killed() {
     let plan = Plan::written(Shape::of(&DEFAULTS, 3, "on"), &faults);
     crate::fixed::with_seeds(10, plan, |run| run.promotions > 0 && run.pause < 30 * SEC);
 }
+
+#[test]
+fn a_failover_stays_valid_while_the_primary_and_etcd_are_down() {
+    let faults = [
+        (PowerLoss, 0, 0, 5_000),
+        (Failover, 0, 500, 1),
+        (EtcdDown, 0, 600, 41_000),
+    ];
+    let shape = Shape {
+        sync: "off",
+        strict: false,
+        native: false,
+        profile: "",
+        ..crate::scenarios::shape()
+    };
+    let mut plan = Plan::written(shape, &faults);
+    plan.conditions.checkpoint = 82 * SEC;
+    passes(plan, 10, "handover-stop");
+}
