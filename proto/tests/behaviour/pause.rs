@@ -542,9 +542,9 @@ fn a_primary_that_has_never_followed_its_successor_leads_in_pause_only_on_reques
     assert_eq!(named.job().0, "race-claim");
 }
 
-/// A successor that was already a primary has reserved no later timeline.
+/// Its successor was never promoted. Without the lock, a failover would promote a standby beside it (guarantee S24).
 #[test]
-fn a_replaced_primary_on_the_newest_timeline_does_not_take_the_lock_in_pause() {
+fn a_former_leader_on_the_newest_timeline_takes_the_lock_again_in_pause() {
     let rule = |promoted: &str| {
         let history = json!([[
             1,
@@ -560,5 +560,5 @@ fn a_replaced_primary_on_the_newest_timeline_does_not_take_the_lock_in_pause() {
         scene.o.postgres.wal_epoch = Epoch(2);
         scene.job().0
     };
-    assert_eq!(["node1", "node2"].map(rule), ["paused-free", "race-claim"]);
+    assert_eq!(["node1", "node2"].map(rule), ["race-claim"; 2]);
 }

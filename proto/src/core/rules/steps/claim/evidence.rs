@@ -78,21 +78,12 @@ pub fn running_primary(cx: &Context, sample: &SqlSample) -> Option<(Excluded, Co
     let proof = match up_to_date && epochs::led_last(cx) {
         true => Proof::LedLast,
         false => {
-            let by_hand = up_to_date && !has_reserved(cx, sample);
-            let is_chosen = by_hand || !missed_a_leader(cx) || is_requested(cx);
+            let is_chosen = up_to_date || !missed_a_leader(cx) || is_requested(cx);
             (cx.paused() && is_chosen).then_some(Proof::Operator)?
         }
     };
     let fits = cx.lock == Lock::Free && !sample.in_recovery && cx.foreign_system().is_none();
     fits.then_some((Excluded(Exclusion::Ourselves), Complete(proof)))
-}
-
-/// Whether this member has reserved its timeline as the leader, so that no promotion by hand has created it.
-fn has_reserved(cx: &Context, sample: &SqlSample) -> bool {
-    let promotion = cx.view().and_then(|view| view.last_promotion());
-    promotion.is_some_and(|(timeline, by)| {
-        sample.timeline == Some(timeline) && by.is_some_and(|by| cx.settings.me.same_standby(by))
-    })
 }
 
 /// Whether a request names this member, and would leave no second primary (guarantee S24).
