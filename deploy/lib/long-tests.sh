@@ -96,7 +96,8 @@ long_upgrades() {
     return "$status"
 }
 
-release_programs() { cargo build --release --locked --workspace; }
+# With a test among the targets, the crates get the same features as in the other parts, so all parts share one build.
+release_programs() { cargo build --release --locked --workspace --bins --test tidy; }
 
 # in_containers COMMAND...: runs each command line as root, also after a failure.
 in_containers() {
