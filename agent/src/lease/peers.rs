@@ -1,7 +1,7 @@
 //! Requests to the agents of the other members: how much WAL they have, and whether this member may
 //! continue without etcd. Requests run in parallel, so that an unresponsive member does not delay
 //! the others. A response from the wrong member or cluster counts as no response
-//! ([`Cluster::is_member`]).
+//! ([`ClusterIdentity::is_member`]).
 
 use super::heartbeats::{Dial, NoLine};
 use super::requests::Requests;
@@ -15,7 +15,7 @@ use garden_report::rest::json::to_text;
 use hyper::{Method, StatusCode};
 use proto::core::seen::{Host, PeerAnswer, PeerStatus, Refusal};
 use proto::ids::{Epoch, MemberName};
-use proto::lease::peer::{Cluster, Identity};
+use proto::lease::peer::{ClusterIdentity, Identity};
 use proto::time::MonoTime;
 use proto::wal::{Lsn, Timeline};
 use serde_json::{Map, Value, json};
@@ -112,7 +112,7 @@ impl Peers {
     /// Sends `GET <api_url>` to all `peers` in parallel. Returns within `limit`, with an entry for each member.
     pub async fn ask(
         &self,
-        cluster: &Cluster,
+        cluster: &ClusterIdentity,
         peers: &BTreeMap<MemberName, String>,
         limit: Duration,
     ) -> BTreeMap<MemberName, PeerAnswer> {
@@ -124,7 +124,7 @@ impl Peers {
     /// Sends the requests of [`Self::ask`], for this kind of WAL position. Each times out after `limit`.
     pub fn send(
         &self,
-        cluster: &Cluster,
+        cluster: &ClusterIdentity,
         peers: &BTreeMap<MemberName, String>,
         position: Position,
         limit: Duration,
@@ -164,7 +164,7 @@ impl Peers {
     /// Sends `POST /failsafe` to all `peers` in parallel, with one retry after a failed connect.
     pub async fn failsafe(
         &self,
-        cluster: &Cluster,
+        cluster: &ClusterIdentity,
         peers: &BTreeMap<MemberName, String>,
         message: &FailsafeMessage,
     ) -> FailsafeVerdict {
@@ -257,7 +257,12 @@ impl Peers {
     }
 
     /// Whether the agent at `api_url` identifies itself as a different member than `name` of this cluster.
-    pub async fn is_stranger(&self, cluster: &Cluster, name: &MemberName, api_url: &str) -> bool {
+    pub async fn is_stranger(
+        &self,
+        cluster: &ClusterIdentity,
+        name: &MemberName,
+        api_url: &str,
+    ) -> bool {
         let status = self.client().poll_with(api_url, None, LIVENESS_LIMIT).await;
         status.is_ok_and(|status| cluster.is_stranger(name, &identity(&status)))
     }
@@ -322,7 +327,7 @@ fn identity(response: &HttpResponse) -> Identity {
 
 /// The response to `GET /patroni`, if it comes from the member `name` of this cluster.
 fn from_member(
-    cluster: &Cluster,
+    cluster: &ClusterIdentity,
     name: &MemberName,
     response: HttpResponse,
 ) -> Result<HttpResponse, String> {
@@ -335,7 +340,7 @@ fn from_member(
 
 async fn ask_failsafe(
     client: &HttpClient,
-    (cluster, name): (&Cluster, &MemberName),
+    (cluster, name): (&ClusterIdentity, &MemberName),
     api_url: &str,
     body: String,
 ) -> Result<Option<Lsn>, String> {

@@ -10,11 +10,11 @@ const LONGEST: Duration = Duration::from_secs(3600);
 /// The recently logged messages. Messages that differ only in numbers count as equal.
 #[derive(Debug, Default)]
 pub struct Pauses {
-    told: BTreeMap<String, Told>,
+    told: BTreeMap<String, LastLogged>,
 }
 
 #[derive(Debug)]
-struct Told {
+struct LastLogged {
     at: MonoTime,
     /// When the message last occurred, whether or not it was logged.
     wanted: MonoTime,
@@ -36,7 +36,7 @@ impl Pauses {
         if self.told.contains_key(&shape) {
             return false;
         }
-        let told = Told {
+        let told = LastLogged {
             at: now,
             wanted: now,
             pause: every,
@@ -52,7 +52,7 @@ impl Pauses {
             .retain(|_, told| now.since(told.wanted) < told.pause * 2);
         let shape = shape(sentence);
         let Some(told) = self.told.get_mut(&shape) else {
-            let told = Told {
+            let told = LastLogged {
                 at: now,
                 wanted: now,
                 pause: first,

@@ -8,7 +8,7 @@ use garden_client::etcd::EtcdError;
 use proto::config::Settings;
 use proto::dcs::{ClusterView, Snapshot};
 use proto::ids::MemberName;
-use proto::lease::peer::Cluster;
+use proto::lease::peer::ClusterIdentity;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -153,7 +153,10 @@ impl Contact {
     /// response from this agent itself, or from a member with another name, does not count.
     async fn name_is_free(&self, snapshot: &Snapshot) -> Result<(), StartError> {
         let view = ClusterView::read(snapshot);
-        let (member, cluster) = (view.member(&self.me), Cluster::of(&self.scope, None));
+        let (member, cluster) = (
+            view.member(&self.me),
+            ClusterIdentity::of(&self.scope, None),
+        );
         match member.and_then(|member| member.api_url.as_deref()) {
             Some(url)
                 if !(self.serving && url == self.api_url)

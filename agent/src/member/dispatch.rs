@@ -14,7 +14,7 @@ use proto::dcs::Txn;
 use proto::dcs::txn::TxnOutcome;
 use proto::ids::{Epoch, JobId, MemberName};
 use proto::lease::holder;
-use proto::lease::peer::Cluster;
+use proto::lease::peer::ClusterIdentity;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -230,8 +230,8 @@ impl Member {
         });
     }
 
-    fn cluster(&self) -> Cluster {
-        Cluster::of(&self.settings.scope, self.observation.dcs.view.as_ref())
+    fn cluster(&self) -> ClusterIdentity {
+        ClusterIdentity::of(&self.settings.scope, self.observation.dcs.view.as_ref())
     }
 
     fn ask_peers(
@@ -298,8 +298,8 @@ impl Member {
         });
     }
 
-    /// Withdraws a cut-off (this standby's recorded disconnection from the old leader). Deletes its
-    /// etcd key first, and removes the cut-off from disk only after etcd has confirmed the deletion
+    /// Withdraws a cut-off (this standby's recorded disconnection from the old leader). Clears its
+    /// etcd key first, and removes the cut-off from disk only after etcd has confirmed that
     /// (S19).
     fn withdraw(&mut self, epoch: Epoch) {
         let Some(view) = &self.observation.dcs.view else {

@@ -161,13 +161,13 @@ impl Postgres {
 
     /// Disconnects this standby from the leader of `epoch` before a failover: records the
     /// disconnection on disk, stops replication and reads the final WAL position. Reports
-    /// `Task::Promise` with `TaskResult::Promised`.
+    /// `Task::CutOff` with `TaskResult::CutOff`.
     pub fn cut_off(&self, epoch: Epoch) {
         self.order(Order::CutOff(epoch));
     }
 
-    /// Removes the cut-off (the recorded disconnection from the old leader) from disk, after its etcd key was deleted.
-    /// Reports `Task::Promise`.
+    /// Removes the cut-off (the recorded disconnection from the old leader) from disk, after it was withdrawn in etcd.
+    /// Reports `Task::CutOff`.
     pub fn withdraw(&self, epoch: Epoch) {
         self.order(Order::Withdraw(epoch));
     }

@@ -12,7 +12,7 @@ use proto::config::ClusterConfig;
 use proto::dcs::txn::TxnOutcome;
 use proto::dcs::{ClusterView, Compare, Key, Op, Txn};
 use proto::ids::{MemberName, Revision};
-use proto::lease::peer::Cluster;
+use proto::lease::peer::ClusterIdentity;
 use serde_json::{Map, Value};
 use std::sync::Arc;
 use std::time::Duration;
@@ -103,7 +103,7 @@ async fn carry_out(
 ) -> Result<Reply, Reply> {
     if request.scheduled_at.is_none() {
         let candidates = request.candidates(view, config)?;
-        let cluster = Cluster::of(&shared.published().settings.scope, Some(view));
+        let cluster = ClusterIdentity::of(&shared.published().settings.scope, Some(view));
         let peers = &shared.state.peers;
         request.judge(&peers.ask(&cluster, &candidates, CANDIDATE_LIMIT).await)?;
         if let Some(refusal) = request.second_primary(view, config)
@@ -131,7 +131,7 @@ async fn carry_out(
     outcome.map(with_it).map_err(with_it)
 }
 
-async fn leader_responds(shared: &Shared, cluster: &Cluster, view: &ClusterView) -> bool {
+async fn leader_responds(shared: &Shared, cluster: &ClusterIdentity, view: &ClusterView) -> bool {
     let address = |name: &MemberName| Some((name.clone(), view.member(name)?.api_url.clone()?));
     let leader = view.leader_name().and_then(address).into_iter().collect();
     let answers = shared

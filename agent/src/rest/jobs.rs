@@ -11,7 +11,7 @@ use axum::extract::State;
 use garden_report::rest::RestartBody;
 use garden_report::rest::requests::{ReinitBody, failsafe_caller, failsafe_obstacle};
 use garden_report::rest::status::sample;
-use proto::lease::peer::{Cluster, Identity};
+use proto::lease::peer::{ClusterIdentity, Identity};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -127,7 +127,7 @@ pub(super) async fn failsafe(
     };
     let (me, scope) = (&published.settings.me, &published.settings.scope);
     let meant = Identity::of_request(&body);
-    let cluster = Cluster::of(scope, published.last_view.as_deref());
+    let cluster = ClusterIdentity::of(scope, published.last_view.as_deref());
     if meant
         .as_ref()
         .is_some_and(|meant| !cluster.is_member(me, meant))

@@ -16,7 +16,7 @@ const SELDOM: &[&str] = &["promotion-stuck"];
 
 /// Situations that the simulator counts, in which a safety mechanism takes effect.
 const MARKS: &[(&str, &str)] = &[
-    ("fenced-claim-won", "a takeover by promises was committed"),
+    ("fenced-claim-won", "a takeover by cut-offs was committed"),
     (
         "old-primary-cut-off",
         "a primary that was cut off still ran",

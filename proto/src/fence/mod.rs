@@ -68,9 +68,9 @@ pub enum Refusal {
     /// newer epoch.
     #[error("epoch {asked} is below epoch {known}")]
     LowerEpoch {
-        /// The leadership number in the request.
+        /// The epoch in the request.
         asked: Epoch,
-        /// The highest leadership number for which a lease deadline was ever set.
+        /// The highest epoch for which a lease deadline was ever set.
         known: Epoch,
     },
     /// The lease deadline had already passed when the request arrived.
@@ -140,7 +140,7 @@ impl FenceClock {
         }
     }
 
-    /// The highest leadership number for which a lease deadline was ever set.
+    /// The highest epoch for which a lease deadline was ever set.
     pub fn highest(&self) -> Epoch {
         self.highest
     }
@@ -151,7 +151,7 @@ impl FenceClock {
     }
 
     /// Sets the deadline at which PostgreSQL is killed. The new deadline replaces the old deadline
-    /// even if it is earlier, because a lease can be shortened. `epoch`, the leadership number,
+    /// even if it is earlier, because a lease can be shortened. `epoch`
     /// must not decrease. Zero is exempt, and means that `/leader` is the leader lock.
     ///
     /// # Errors

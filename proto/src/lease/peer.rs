@@ -67,7 +67,7 @@ impl std::fmt::Display for Identity {
 
 /// The cluster to which this member belongs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Cluster {
+pub struct ClusterIdentity {
     /// The cluster's name.
     pub scope: String,
     /// The system identifier in `/initialize`. The local data directory is not consulted, because
@@ -75,7 +75,7 @@ pub struct Cluster {
     pub system_id: Option<SystemId>,
 }
 
-impl Cluster {
+impl ClusterIdentity {
     /// The identity of the cluster according to this view.
     pub fn of(scope: &str, view: Option<&ClusterView>) -> Self {
         let system_id = match view.and_then(|view| view.initialize.as_ref()) {
@@ -179,8 +179,8 @@ mod tests {
         value.as_object().cloned().unwrap_or_default()
     }
 
-    fn cluster() -> Cluster {
-        Cluster {
+    fn cluster() -> ClusterIdentity {
+        ClusterIdentity {
             scope: "demo".into(),
             system_id: Some(SystemId(7)),
         }
@@ -224,14 +224,14 @@ mod tests {
         }
     }
 
-    fn ask(grant: &mut Grant, o: &mut Observation, at: u64, hold_s: Option<u64>) -> bool {
+    fn ask(grant: &mut Grant, o: &mut Observation, at: u64, grant_s: Option<u64>) -> bool {
         let caller = FailsafeCaller {
             name: "a".into(),
             at: second(at),
             conn_url: String::new(),
             api_url: String::new(),
             slots: Default::default(),
-            grant_length: hold_s.map(Duration::from_secs),
+            grant_length: grant_s.map(Duration::from_secs),
         };
         let (m, s) = (Memory::default(), settings("b", json!({})));
         grant.ask(o, &m, &s, caller, moment(at, at)).is_ok()

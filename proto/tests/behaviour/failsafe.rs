@@ -69,7 +69,7 @@ fn in_failsafe_mode_idle_slots_advance_and_none_is_created_or_dropped() {
         ..SlotPlan::default()
     };
     assert_eq!(asked(Some(5)), Some(moved));
-    assert_eq!(asked(Some(31)), None, "the promise is over");
+    assert_eq!(asked(Some(31)), None, "the grant is over");
     assert_eq!(asked(None), None);
 }
 
@@ -169,7 +169,7 @@ fn without_patroni_members_failsafe_mode_is_on_unless_disabled() {
     assert_eq!(
         asks(&alone(json!(null), None, 3)),
         None,
-        "a member of another kind keeps no such promise"
+        "a member of another kind gives no grants"
     );
 }
 
@@ -190,7 +190,7 @@ fn a_failsafe_grant_extends_the_deadline_by_the_lease_length() {
                 .insert(Task::AskFailsafe, Outcome { at: NOW, result });
         });
         let (decision, memory) = scene.decide();
-        let until = memory.leading.failsafe_until().expect("promised");
+        let until = memory.leading.failsafe_until().expect("granted");
         (decision.reason.rule(), NOW.until(until).as_secs())
     };
     assert_eq!(until(3), ("failsafe", 7));

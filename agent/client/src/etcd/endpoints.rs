@@ -77,7 +77,7 @@ struct Slot {
 }
 
 #[derive(Default)]
-struct Slots {
+struct EndpointList {
     list: Vec<Slot>,
     current: usize,
     generation: u64,
@@ -89,7 +89,7 @@ struct Slots {
 pub struct Endpoints {
     /// The endpoint list and the credentials, which all etcd connections of this process share.
     pub directory: Arc<Directory>,
-    slots: Mutex<Slots>,
+    slots: Mutex<EndpointList>,
 }
 
 impl Endpoints {
@@ -103,7 +103,7 @@ impl Endpoints {
 
     /// Locks this thread's endpoint list and updates it from the process-wide list. A working endpoint stays in use,
     /// even if etcd does not advertise it.
-    fn slots(&self) -> MutexGuard<'_, Slots> {
+    fn slots(&self) -> MutexGuard<'_, EndpointList> {
         let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
         let (generation, urls) = self.directory.urls(slots.generation);
         let Some(urls) = urls else { return slots };

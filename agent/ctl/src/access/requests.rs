@@ -185,7 +185,7 @@ fn from_member(
     response: HttpResponse,
 ) -> Result<HttpResponse, HttpError> {
     let found = Identity::of_status(&status(&response).unwrap_or_default());
-    match peer::Cluster::of(scope, None).is_stranger(name, &found) {
+    match peer::ClusterIdentity::of(scope, None).is_stranger(name, &found) {
         true => Err(HttpError::Broken(
             format!("its address belongs to {found}").into(),
         )),

@@ -123,7 +123,7 @@ impl Heartbeats {
             .send_modify(|open| open.retain(|member, _| stays(member)));
         for member in members {
             lines.entry(member.clone()).or_insert_with(|| {
-                let caller = Caller {
+                let caller = HeartbeatSender {
                     member: member.clone(),
                     dial: dial.clone(),
                     leader: self.leader.clone(),
@@ -180,7 +180,7 @@ impl Heartbeats {
 }
 
 /// Keeps the connection to one member.
-struct Caller {
+struct HeartbeatSender {
     member: MemberName,
     dial: Arc<Dial>,
     leader: Arc<dyn Leader>,
@@ -188,7 +188,7 @@ struct Caller {
     answers: Answers,
 }
 
-impl Caller {
+impl HeartbeatSender {
     async fn run(mut self) {
         let (mut pause, mut told) = (DIAL_PAUSE_MIN, false);
         while self.latest.wait_for(Option::is_some).await.is_ok() {

@@ -17,7 +17,7 @@ use hyper::Method;
 use proto::config::ClusterConfig;
 use proto::dcs::{ClusterView, MemberRecord};
 use proto::ids::MemberName;
-use proto::lease::peer::{Cluster, Identity};
+use proto::lease::peer::{ClusterIdentity, Identity};
 use proto::wal::Timeline;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
@@ -37,7 +37,7 @@ pub(super) async fn facts(shared: &Shared, published: &Published) -> Facts {
         Some(view) => view.clone(),
         None => alone(&settings.me, &settings.api_url),
     };
-    let cluster = Cluster::of(&settings.scope, Some(&view));
+    let cluster = ClusterIdentity::of(&settings.scope, Some(&view));
     let mut requests = JoinSet::new();
     for (name, entry) in (view.members.iter()).filter(|(name, _)| **name != settings.me) {
         let (client, name) = (shared.state.peers.client(), name.clone());
@@ -121,7 +121,7 @@ fn status(document: &Value) -> Answer {
 
 /// Classifies a member's response, and returns its `/garden` document or the reason why there is none.
 fn understand(
-    cluster: &Cluster,
+    cluster: &ClusterIdentity,
     name: &MemberName,
     response: Result<Value, HttpError>,
 ) -> (Answer, Result<Value, NoReport>) {

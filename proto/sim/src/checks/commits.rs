@@ -107,7 +107,7 @@ impl World {
             self.note(Tag::Etcd, || {
                 format!(
                     "epoch {epoch} goes to {owner}{}",
-                    if fenced { ", by promises" } else { "" }
+                    if fenced { ", by cut-offs" } else { "" }
                 )
             });
         }

@@ -32,7 +32,7 @@ impl World {
                 return Some(left);
             }
             if self.nodes[n].disk.cut_off_epoch.is_some() {
-                return Some(format!("{me} keeps its promise"));
+                return Some(format!("{me} keeps its cut-off"));
             }
             if n != leader {
                 let streams = self.conns.values().any(|c| {
@@ -52,7 +52,7 @@ impl World {
         }
         let mut fences = self.store.snap.entries.iter();
         if fences.any(|(key, entry)| self.stands(key, entry)) {
-            return Some("a promise stands in etcd".into());
+            return Some("a cut-off stands in etcd".into());
         }
         self.unsettled_keys(name)
     }

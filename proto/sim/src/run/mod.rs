@@ -259,9 +259,8 @@ fn open_grant(world: &mut World, plan: &Plan) {
     let away = |f: &Fault| matches!(f.kind, Kind::EtcdDown | Kind::EtcdLeaderChange);
     let alone = !plan.faults.is_empty() && plan.faults.iter().all(away);
     if plan.shape.failsafe && alone && !plan.birth && world.leader_lost() {
-        world.fail(
-            "L5: etcd was away, and the primary went although everybody had promised it time",
-        );
+        world
+            .fail("L5: etcd was away, and the primary went although everybody had granted it time");
     }
 }
 

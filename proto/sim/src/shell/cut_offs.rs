@@ -20,7 +20,7 @@ impl World {
         disk.cut_off_epoch = disk.cut_off_epoch.max(Some(epoch));
         let running = self.nodes[n].pg.is_open();
         if !running || !self.nodes[n].pg.in_recovery {
-            let failed = TaskResult::Failed("a primary makes no promise".into());
+            let failed = TaskResult::Failed("a primary makes no cut-off".into());
             return self.task_after(n, 5 * MS, Task::CutOff, failed);
         }
         if !self.has(Mutation::StreamNotCut) {
@@ -45,7 +45,7 @@ impl World {
     pub fn cut_done(&mut self, n: usize, epoch: u64) {
         if self.says_too_little(n) {
             if self.now >= self.agent(n).cut_since + CUT_OFF_LIMIT {
-                let late = TaskResult::Failed("the promise took too long".into());
+                let late = TaskResult::Failed("the cut-off took too long".into());
                 return self.task_done(n, Task::CutOff, late, None);
             }
             return self.agent_after(n, 100 * MS, ToAgent::Cut { epoch });

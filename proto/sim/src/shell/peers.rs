@@ -11,7 +11,7 @@ use proto::core::seen::{
 };
 use proto::fence::Moment;
 use proto::ids::{MemberName, SystemId};
-use proto::lease::peer::{Cluster, Identity};
+use proto::lease::peer::{ClusterIdentity, Identity};
 use proto::time::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -87,7 +87,7 @@ impl World {
             scope: Some(scope.into()),
             system_id: None,
         };
-        let is_it = Cluster::of("sim", None).is_member(&self.names[to], &found);
+        let is_it = ClusterIdentity::of("sim", None).is_member(&self.names[to], &found);
         let counts = is_it || self.has(Mutation::AnswerUnchecked);
         (counts && self.net.ok(Plane::Agent, to, n)).then_some(responder)
     }

@@ -43,7 +43,7 @@ fn the_quiet_lease_keeps_s1_and_s2() {
         Challenge::mixed(),
     );
     kit::exhaust("challenges, upgrade and back", Challenge::upgraded());
-    kit::exhaust("challenges, promised time", Challenge::granted());
+    kit::exhaust("challenges, granted time", Challenge::granted());
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn votes_epochs_and_sync_changes_keep_s3_s4_s5_and_s19() {
     kit::exhaust("votes, late writes of /sync", Votes::losses());
     kit::exhaust("votes, and takeovers by the lease", Votes::leases());
     kit::exhaust("votes, mode on", Votes::on());
-    kit::exhaust("votes, promises over three epochs", Votes::cut_offs());
+    kit::exhaust("votes, cut-offs over three epochs", Votes::cut_offs());
     if kit::long() {
         kit::exhaust("votes, all together", Votes::large());
     }

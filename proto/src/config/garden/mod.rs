@@ -182,7 +182,7 @@ settings! {
         wait_ms: u64 = 5600 => "6600",
         /// Milliseconds between lease renewals while the leader writes each renewal to etcd (see `quiet_lease`).
         renew_ms: u64 = 500,
-        /// Write lease renewals to etcd only when a member suspects that the leader has failed.
+        /// Write lease renewals to etcd only when a member suspects that the leader has failed. Without it, failsafe mode is off by default.
         quiet_lease: bool = true,
         /// With synchronous replication, let the standbys disconnect from an unresponsive leader and fail over without waiting for its lease to expire.
         quorum_failover: bool = true,

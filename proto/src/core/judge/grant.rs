@@ -38,7 +38,7 @@ pub fn answer(
     }
     let by_default = s.cluster.failsafe_mode.is_none();
     if by_default && !protocol::all_challenge(view) {
-        return Err("a member has joined that keeps no such promise".into());
+        return Err("a member has joined that gives no grants".into());
     }
     // Refuse if `/failsafe` lacks a member, because the leader does not ask that member. It may be
     // new, or a second agent with an existing member's name.

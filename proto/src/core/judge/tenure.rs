@@ -45,7 +45,7 @@ pub enum Lock {
 /// This member's current period as the leader, with the deadlines of its lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tenure {
-    /// The leadership number; zero if `/record` has never been the leader lock.
+    /// The epoch; zero if `/record` has never been the leader lock.
     pub epoch: Epoch,
     /// When the last successful lease renewal was sent.
     pub sent_at: MonoTime,

@@ -33,9 +33,9 @@ pub enum Upstream {
 
 impl Upstream {
     /// The upstream that may actually be configured. A recorded disconnection from the leader
-    /// (`promised`) forbids streaming until it is withdrawn (guarantee S19).
-    pub fn allowed(&self, standby: bool, cut_off_epoch: bool) -> Self {
-        match standby && !cut_off_epoch {
+    /// (`cut_off`) forbids streaming until it is withdrawn (guarantee S19).
+    pub fn allowed(&self, standby: bool, cut_off: bool) -> Self {
+        match standby && !cut_off {
             true => self.clone(),
             false => Self::None,
         }
@@ -121,7 +121,7 @@ pub enum Job {
     },
     /// `pre_promote`, then promotion; ends when PostgreSQL is out of recovery.
     Promote {
-        /// Our leadership number from `/record`; zero while the cluster uses Patroni's `/leader` key as the lock.
+        /// Our epoch from `/record`; zero while the cluster uses Patroni's `/leader` key as the lock.
         epoch: Epoch,
         /// The new timeline must be higher than this number, because all numbers up to it are taken
         /// ([`crate::core::judge::history::claim`]).

@@ -183,7 +183,7 @@ pub struct Guardian {
 /// A deadline for killing PostgreSQL that the guardian process has confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Armed {
-    /// Our leadership number from `/record`; zero while the cluster uses Patroni's `/leader` key as the lock.
+    /// Our epoch from `/record`; zero while the cluster uses Patroni's `/leader` key as the lock.
     pub epoch: Epoch,
     /// When the guardian kills PostgreSQL.
     pub deadline: MonoTime,

@@ -392,7 +392,7 @@ pub enum StoredGrant {
 /// primary from a manually promoted standby (guarantee S23).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Led {
-    /// The leadership number of that period.
+    /// The epoch of that period.
     pub epoch: Epoch,
     /// Whether `/record` was the lock. With `/leader` as the lock, other members may have led in the same epoch since.
     pub native: bool,

@@ -28,7 +28,7 @@ pub enum RecordState {
     /// The owner has released the lock, and its PostgreSQL can no longer write (S10).
     Released,
     /// `/leader` is the leader lock, because a member runs Patroni. `/record` only stores the
-    /// leadership number (epoch), so that the number keeps increasing when `/record` becomes the
+    /// epoch, so that the number keeps increasing when `/record` becomes the
     /// lock again (S4).
     Compatible,
 }
@@ -158,13 +158,13 @@ impl LeaseRecord {
 }
 
 /// The value of `/fence/<member>`, which a standby writes before a failover. The standby has
-/// stopped streaming from the leader with the leadership number `epoch`, and has recorded that
+/// stopped streaming from the leader with this `epoch`, and has recorded that
 /// decision on disk. Its WAL position is therefore final.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CutOffRecord {
     /// The format version.
     pub v: u32,
-    /// The leadership number of the primary whose commits this standby no longer acknowledges.
+    /// The epoch of the primary whose commits this standby no longer acknowledges.
     pub epoch: Epoch,
     /// The number of the newest leadership from which this standby has WAL. Standbys are compared
     /// by this number first, and then by WAL position.
@@ -192,10 +192,10 @@ impl FenceEntry {
     /// Reads a value.
     pub fn parse(value: &str, modified: Revision) -> Result<Self, String> {
         let cut_off: CutOffRecord =
-            serde_json::from_str(value).map_err(|err| problem("expected a fence promise", err))?;
+            serde_json::from_str(value).map_err(|err| problem("expected a cut-off", err))?;
         if cut_off.v != RECORD_VERSION {
             return Err(format!(
-                "form {} of the fence promise is not known here",
+                "form {} of the cut-off is not known here",
                 cut_off.v
             ));
         }

@@ -46,7 +46,7 @@ pub struct Start {
 pub struct Kept {
     /// The agent's session.
     pub session: String,
-    /// What a restarted agent needs to resume its lease: leadership number, sequence number and
+    /// What a restarted agent needs to resume its lease: epoch, sequence number and
     /// revision. Only the agent interprets these bytes.
     pub blob: Vec<u8>,
 }
@@ -78,7 +78,7 @@ pub enum Request {
     Arm(Armed),
     /// Cancel the deadline for killing PostgreSQL; see [`super::FenceClock::disarm`].
     Disarm {
-        /// The leadership number to which the deadline belongs.
+        /// The epoch to which the deadline belongs.
         epoch: Epoch,
         /// What is known about PostgreSQL.
         basis: Basis,

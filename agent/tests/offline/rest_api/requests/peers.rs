@@ -5,15 +5,15 @@ use garden_agent::lease::peers::Position;
 use garden_agent::lease::peers::{FailsafeMessage, Peers};
 use garden_agent::rest::RestRequest;
 use proto::ids::{Epoch, MemberName};
-use proto::lease::peer::Cluster;
+use proto::lease::peer::ClusterIdentity;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use support::rest::{Server, config, leader, replica};
 use tokio::net::TcpListener;
 
-fn garden() -> Cluster {
-    Cluster::of("garden", None)
+fn garden() -> ClusterIdentity {
+    ClusterIdentity::of("garden", None)
 }
 
 #[tokio::test]
@@ -232,7 +232,7 @@ async fn another_member_at_the_address_neither_votes_nor_grants_time() {
     let url = format!("http://{}/patroni", server.address);
     let peers = Peers::new(&config(|_| ()).ctl).expect("client");
     for (scope, name) in [("garden", "gd-c"), ("other", "gd-a")] {
-        let cluster = Cluster::of(scope, None);
+        let cluster = ClusterIdentity::of(scope, None);
         let all = BTreeMap::from([(MemberName::from(name), url.clone())]);
         let answers = peers.ask(&cluster, &all, Duration::from_secs(10)).await;
         assert_eq!(answers[&name.into()].status, None, "{name} of {scope}");

@@ -89,10 +89,10 @@ pub const MUTATIONS: &[(Mutation, &str)] = &[
         Mutation::ReleaseNotForgotten,
         "a restarted agent goes on in an epoch whose release was sent",
     ),
-    (Mutation::GrantForgotten, "who has promised time takes over"),
+    (Mutation::GrantForgotten, "who has granted time takes over"),
     (
         Mutation::GrantForgottenAtRestart,
-        "a restarted agent has forgotten what was promised",
+        "a restarted agent has forgotten what was granted",
     ),
     (
         Mutation::SightOutlivesRestart,
@@ -100,11 +100,11 @@ pub const MUTATIONS: &[(Mutation, &str)] = &[
     ),
     (
         Mutation::GrantFromAnswer,
-        "the promised time counts from the last answer",
+        "the granted time counts from the last answer",
     ),
     (
         Mutation::ShortGrant,
-        "a released leader is promised W, and goes on for ttl",
+        "a released leader is granted W, and goes on for ttl",
     ),
     (
         Mutation::MajorityIsEnough,

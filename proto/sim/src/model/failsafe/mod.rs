@@ -40,15 +40,15 @@ pub const MUTATIONS: &[(Mutation, &str)] = &[
     ),
     (
         Mutation::FromTheAnswer,
-        "the promised time counts from the last answer",
+        "the granted time counts from the last answer",
     ),
     (
         Mutation::GrantForgotten,
-        "who has promised stands once etcd is back",
+        "who has granted stands once etcd is back",
     ),
     (
         Mutation::RestartForgets,
-        "a restarted agent does not wait for what it may have promised",
+        "a restarted agent does not wait for what it may have granted",
     ),
     (
         Mutation::AnybodyStands,
@@ -295,7 +295,7 @@ impl Model for Failsafe {
         ];
         if self.listed == 7 {
             properties.push(Property::sometimes(
-                "it outlives its lease by what was promised",
+                "it outlives its lease by what was granted",
                 |_, s: &State| s.nodes[0].writable && s.store.leader().is_none(),
             ));
         }

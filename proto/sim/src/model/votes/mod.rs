@@ -49,13 +49,13 @@ pub const MUTATIONS: &[(Mutation, &str)] = &[
     ),
     (
         Mutation::ClaimWithoutCutOffs,
-        "takeover does not compare the counted promises",
+        "takeover does not compare the counted cut-offs",
     ),
-    (Mutation::OneCutOffShort, "promises counted one short"),
-    (Mutation::CutOffForgotten, "promise forgotten at a restart"),
+    (Mutation::OneCutOffShort, "cut-offs counted one short"),
+    (Mutation::CutOffForgotten, "cut-off forgotten at a restart"),
     (
         Mutation::LsnOnly,
-        "promises ordered by LSN alone, from whoever is listed",
+        "cut-offs ordered by LSN alone, from whoever is listed",
     ),
     (
         Mutation::VoteBeforeCut,
@@ -67,7 +67,7 @@ pub const MUTATIONS: &[(Mutation, &str)] = &[
     ),
     (
         Mutation::LateCutOff,
-        "promise written without comparing its key",
+        "cut-off written without comparing its key",
     ),
     (
         Mutation::WithdrawalWithoutLeader,
@@ -434,7 +434,7 @@ impl Model for Votes {
             Property::always("S3: every later primary has what was acknowledged", kept),
             Property::always("S4: one primary in each epoch", one_per_epoch),
             Property::always("S5: names and key always overlap", rules::overlap),
-            Property::always("S19: a counted promise is on disk", cut_offs_hold),
+            Property::always("S19: a counted cut-off is on disk", cut_offs_hold),
         ];
         if self.epochs > 1 {
             properties.push(Property::sometimes("a takeover", |_, s: &State| {

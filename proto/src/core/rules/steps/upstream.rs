@@ -87,7 +87,7 @@ pub fn change(cx: &mut Context, source: Source) {
     cx.start(Job::Follow { follow });
 }
 
-/// Restarts the server in its current role. `wish` is the id of the operator's request.
+/// Restarts the server in its current role. `request` is the id of the operator's request.
 pub fn restart(cx: &mut Context, source: Source, timeout: Duration, request: Option<u64>) {
     let follow = resolve(cx, source);
     cx.start(Job::Restart {

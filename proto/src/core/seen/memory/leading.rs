@@ -79,7 +79,7 @@ pub struct Recovered {
     /// The WAL position that a quorum must reach; [`Lsn::NONE`] while it is not known.
     #[serde(rename = "hold_until")]
     unready_until: Option<Lsn>,
-    /// When the primary began to wait for its standbys to reach `hold_until`.
+    /// When the primary began to wait for its standbys to reach `unready_until`.
     #[serde(rename = "hold_since")]
     unready_since: Option<MonoTime>,
 }
