@@ -9,12 +9,16 @@ jobs:
     runs-on: ubuntu-24.04
     container:
       image: rust:1-bookworm
-      # The tests create namespaces.
-      options: --privileged
+      # The test mounts its own files, so the Docker engine runs in this container.
+      options: --privileged --volume /var/lib/docker
     steps:
       - uses: actions/checkout@v4
-      - run: git config --global --add safe.directory "$PWD"
+      - run: git config --global --add safe.directory "$PWD" && apt-get update && apt-get install -y docker.io
       - run: ./deploy/package
+      - run: |
+          dockerd >/tmp/dockerd.log 2>&1 &
+          timeout 60 sh -c 'until docker info; do sleep 1; done'
+          ./deploy/packaging/test
       - uses: actions/upload-artifact@v4
         with:
           name: packages
