@@ -151,7 +151,9 @@ async fn lose_at_each_step(victim: fn(Swap<'_>) -> &Member) -> Result<()> {
         for step in 1..=6 {
             let swap = sites.settle().await?;
             let member = victim(swap);
-            let run = swap.watch(&["--timeout", "8"], |line, _| {
+            // Only a loss before the commit may exhaust the timeout, however busy the machine is.
+            let options = ["--timeout", if step < 4 { "8" } else { "60" }];
+            let run = swap.watch(&options, |line, _| {
                 match line.starts_with(&format!("[{step}/6]")) {
                     true => member.lose(),
                     false => Ok(()),
