@@ -346,7 +346,11 @@ impl JobError {
     pub fn cause(&self) -> Option<Cause> {
         match self {
             Self::Diagnosed(_, cause) => Some(*cause),
-            Self::Cancelled | Self::Failed(_) => None,
+            // Any step that writes a file can meet a full disk, before PostgreSQL could log it.
+            Self::Failed(failure) => {
+                causes::of_output(&failure.to_string()).filter(|cause| *cause == Cause::DiskFull)
+            }
+            Self::Cancelled => None,
         }
     }
 
@@ -425,3 +429,16 @@ other_failures!(
 /// commits. During this time clients log in, and a synchronous standby receives the current WAL
 /// segment again.
 pub(crate) const FIRST_COMMITS: Duration = Duration::from_millis(200);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use nix::errno::Errno;
+
+    #[test]
+    fn a_full_disk_is_recognized_in_the_agents_own_writes() {
+        let cause = |errno: Errno| JobError::from(io::Error::from(errno)).cause();
+        assert_eq!(cause(Errno::ENOSPC), Some(Cause::DiskFull));
+        assert_eq!(cause(Errno::EACCES), None);
+    }
+}
