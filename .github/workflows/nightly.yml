@@ -49,7 +49,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [stack-hosts, stack-services, stack-faults, stack-operations, packages, package-pages]
+        part: [stack-hosts, stack-deployment, stack-services, stack-faults, stack-operations, packages, package-pages]
     runs-on: ubuntu-24.04
     container:
       image: rust:1-bookworm

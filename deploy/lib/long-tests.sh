@@ -5,7 +5,7 @@
 # shellcheck disable=SC2034 # for that script
 declare -A long_groups=(
     [seeds]='new-schedules properties fuzz-proto fuzz-agent random-faults'
-    [containers]='stack-hosts stack-services stack-faults stack-operations packages package-pages'
+    [containers]='stack-hosts stack-deployment stack-services stack-faults stack-operations packages package-pages'
 )
 # shellcheck disable=SC2034,SC2206 # for that script; the groups are split on purpose
 long_parts=(models schedules ${long_groups[seeds]} clusters guarantees procedures sites patroni pages upgrades
@@ -112,6 +112,7 @@ in_containers() {
 }
 
 long_stack_hosts() { in_containers './deploy/gardenos-prod/test --part hosts'; }
+long_stack_deployment() { in_containers './deploy/gardenos-prod/test --part deployment'; }
 long_stack_services() { in_containers './deploy/gardenos-prod/test --part services'; }
 long_stack_faults() { in_containers './deploy/gardenos-prod/test --part faults'; }
 long_stack_operations() { in_containers './deploy/gardenos-prod/test --part operations'; }
