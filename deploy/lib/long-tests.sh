@@ -47,9 +47,9 @@ long_properties() {
     GARDEN_LONG=1 cargo nextest run --profile long --run-ignored all "${targets[@]}" --filterset 'kind(lib)'
 }
 
-long_fuzz_proto() { long_tests_of offline 'test(/^fuzz::/) & test(of_proto)'; }
+long_fuzz_proto() { long_tests_of offline 'test(/^fuzz::/) & test(of_proto)' --success-output final; }
 
-long_fuzz_agent() { long_tests_of offline 'test(/^fuzz::/) - test(of_proto)'; }
+long_fuzz_agent() { long_tests_of offline 'test(/^fuzz::/) - test(of_proto)' --success-output final; }
 
 long_random_faults() { long_tests_of clusters 'test(/^random::/)'; }
 

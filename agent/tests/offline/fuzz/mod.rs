@@ -1,6 +1,7 @@
 //! Feeds mutated examples to every parser of external input.
 //!
-//! `GARDEN_LONG=1` runs 2,000 times as many, with a new seed. `FUZZ_RUNS=n` sets the number for each target,
+//! `GARDEN_LONG=1` runs up to 2,000 times as many with a new seed, for at most 45 s per target.
+//! `FUZZ_RUNS=n` sets the number for each target,
 //! `FUZZ_TARGET=text` runs only the targets with that text in their name, and `FUZZ_SEED=n` repeats a run.
 
 mod agent_targets;

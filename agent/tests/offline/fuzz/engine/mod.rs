@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Once;
+use std::time::{Duration, Instant};
 use watch::Watch;
 
 /// The result of parsing an input.
@@ -65,6 +66,8 @@ pub struct Plan {
     pub runs: Option<u64>,
     /// Mutations for each unit of a target's weight.
     pub factor: u64,
+    /// The time after which a target gets no more mutations.
+    pub budget: Option<Duration>,
     pub seed: u64,
     /// Where failing inputs are written.
     pub failures: PathBuf,
@@ -75,6 +78,9 @@ pub struct Plan {
 const ORDINARY_FACTOR: u64 = 50;
 const LONG_FACTOR: u64 = 100_000;
 
+/// Inputs grow during a search, so a number of mutations does not limit its duration.
+const SEARCH_BUDGET: Duration = Duration::from_secs(45);
+
 impl Plan {
     /// Reads the plan from the environment. An ordinary run has a fixed seed, so that only a code change can make it
     /// fail. A long run has a new seed each time.
@@ -83,11 +89,14 @@ impl Plan {
         let number = |name| text(name).and_then(|text| text.parse().ok());
         let long = text("GARDEN_LONG").is_some();
         let fresh = || if long { fastrand::u64(1..1 << 32) } else { 1 };
+        let (runs, seed) = (number("FUZZ_RUNS"), number("FUZZ_SEED"));
         Self {
             only: text("FUZZ_TARGET"),
-            runs: number("FUZZ_RUNS"),
+            runs,
             factor: if long { LONG_FACTOR } else { ORDINARY_FACTOR },
-            seed: number("FUZZ_SEED").unwrap_or_else(fresh),
+            // A repetition must reach the failing input on a slower machine, too.
+            budget: (long && runs.is_none() && seed.is_none()).then_some(SEARCH_BUDGET),
+            seed: seed.unwrap_or_else(fresh),
             failures: PathBuf::from(failures),
         }
     }
@@ -204,6 +213,7 @@ pub fn run(target: &Target, examples: &[Example], plan: &Plan) -> Report {
     let mut mutator = Mutator::new(plan.seed, target.name, target.words, &inputs);
     let mut parents = inputs;
     let runs = plan.runs.unwrap_or(target.weight * plan.factor);
+    let began = Instant::now();
     for _ in 0..runs {
         let input = mutator.next(&parents);
         let seen = course.try_one(&input);
@@ -216,7 +226,8 @@ pub fn run(target: &Target, examples: &[Example], plan: &Plan) -> Report {
                 parents[at] = input;
             }
         }
-        if course.report.failures.len() >= FAILURES_MAX {
+        let spent = plan.budget.is_some_and(|budget| began.elapsed() >= budget);
+        if spent || course.report.failures.len() >= FAILURES_MAX {
             break;
         }
     }

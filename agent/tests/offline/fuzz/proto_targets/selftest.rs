@@ -9,6 +9,7 @@ fn plan(runs: u64) -> Plan {
         only: None,
         runs: Some(runs),
         factor: 1,
+        budget: None,
         seed: 1,
         failures: PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("planted"),
     }
