@@ -284,7 +284,7 @@ impl Mutator {
         } else {
             input[start..end].to_vec()
         };
-        let times = LARGE_MAX / block.len().max(1);
+        let times = (LARGE_MAX / block.len().max(1)).max(1);
         let at = self.below(input.len() + 1);
         input.splice(at..at, block.repeat(1 + self.below(times)));
     }
@@ -352,4 +352,14 @@ pub fn hash(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
     })
+}
+
+#[test]
+fn an_input_above_the_largest_size_can_still_be_enlarged() {
+    let mut mutator = Mutator::new(1, "large", &[], &[]);
+    for _ in 0..100 {
+        let mut input = vec![b'a'; 4 * LARGE_MAX];
+        mutator.blow_up(&mut input);
+        assert!(input.len() >= 4 * LARGE_MAX);
+    }
 }
