@@ -45,9 +45,10 @@ impl Stamp {
 
     fn parse_mail(text: &str) -> Option<Self> {
         let zoned = jiff::fmt::rfc2822::parse(text).ok()?;
+        // The library accepts offsets beyond a day, which could not be read again once stored.
         Some(Self {
             local: zoned.datetime(),
-            offset_seconds: Some(zoned.offset().seconds()),
+            offset_seconds: parse_zone(&zoned.offset().to_string())?,
         })
     }
 
@@ -228,6 +229,20 @@ mod tests {
             "12",
         ] {
             assert_eq!(Stamp::parse(text), None, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn every_format_limits_the_offset_to_less_than_a_day() {
+        let today = jiff::civil::date(2024, 7, 1);
+        for time in ["2024-07-03T15:09:59", "3 Jul 24 15:09:59", "Jul 3 3pm"] {
+            let parse = |offset| Stamp::parse_loosely(&format!("{time} {offset}"), today);
+            for offset in ["-2359", "+2359"] {
+                assert!(parse(offset).is_some(), "{time} {offset}");
+            }
+            for offset in ["-2400", "+2400", "+2559"] {
+                assert_eq!(parse(offset), None, "{time} {offset}");
+            }
         }
     }
 
