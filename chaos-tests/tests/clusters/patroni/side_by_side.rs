@@ -10,7 +10,7 @@ use chaos_tests::patroni_parity::requests::{
 use chaos_tests::patroni_parity::table::Table;
 use chaos_tests::patroni_parity::{Pair, STATE_LIMIT, hang_file};
 use chaos_tests::process;
-use chaos_tests::session::{self, STATEMENT_LIMIT};
+use chaos_tests::session;
 use chaos_tests::{Cluster, Fault, binaries, cluster_test, wait};
 use serde_json::{Value, json};
 
@@ -412,8 +412,14 @@ async fn patch(pair: &Pair, change: Value) -> Result<()> {
 }
 
 async fn sql(cluster: &Cluster, member: usize, text: &str) -> Result<()> {
-    let client = session::client(cluster.member(member)?.postgres_port).await?;
-    tokio::time::timeout(STATEMENT_LIMIT, client.batch_execute(text))
+    let port = cluster.member(member)?.postgres_port;
+    let client = wait::until("a connection", STATE_LIMIT, || async {
+        session::client(port)
+            .await
+            .map_err(|err| format!("{err:#}"))
+    })
+    .await?;
+    tokio::time::timeout(STATE_LIMIT, client.batch_execute(text))
         .await
         .context("no answer to SQL")??;
     Ok(())
