@@ -5,11 +5,12 @@ use tokio_postgres::error::SqlState;
 
 /// Substrings of the English error messages of PostgreSQL 14 to 18 and its programs, with their causes. The first match
 /// wins.
-const MESSAGES: [(&str, Cause); 17] = [
+const MESSAGES: [(&str, Cause); 18] = [
     ("could not map anonymous shared memory", Cause::OutOfMemory),
     ("could not create shared memory segment", Cause::OutOfMemory),
     ("could not create any TCP/IP sockets", Cause::PortInUse),
     ("No space left on device", Cause::DiskFull),
+    ("Disk quota exceeded", Cause::DiskFull),
     ("could not access file \"", Cause::MissingLibrary),
     ("could not load library \"", Cause::MissingLibrary),
     ("\" contains errors", Cause::BadConfiguration),

@@ -439,6 +439,7 @@ mod tests {
     fn a_full_disk_is_recognized_in_the_agents_own_writes() {
         let cause = |errno: Errno| JobError::from(io::Error::from(errno)).cause();
         assert_eq!(cause(Errno::ENOSPC), Some(Cause::DiskFull));
+        assert_eq!(cause(Errno::EDQUOT), Some(Cause::DiskFull));
         assert_eq!(cause(Errno::EACCES), None);
     }
 }
