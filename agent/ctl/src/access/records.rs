@@ -14,6 +14,8 @@ use std::collections::BTreeMap;
 pub struct Records {
     /// The entries of all journals.
     pub entries: Vec<Entry>,
+    /// Whether any member has returned its journal.
+    pub has_journal: bool,
     /// `GET /garden` of each member that has it.
     pub documents: BTreeMap<MemberName, Value>,
 }
@@ -28,10 +30,11 @@ impl Records {
             session.ask_all(scope, &urls, Some(&journal), ASK_LIMIT),
             session.ask_all(scope, &urls, Some("garden"), ASK_LIMIT)
         );
-        let mut entries = Vec::new();
+        let (mut entries, mut has_journal) = (Vec::new(), false);
         for (name, answer) in journals {
             match answer {
                 Ok(answer) if answer.status.is_success() => {
+                    has_journal = true;
                     entries.extend(change::parse(&answer.text(), name.as_str()));
                 }
                 Ok(_) => tracing::warn!(
@@ -46,6 +49,7 @@ impl Records {
         });
         Self {
             entries,
+            has_journal,
             documents: documents.collect(),
         }
     }

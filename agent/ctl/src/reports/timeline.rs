@@ -20,6 +20,10 @@ pub async fn timeline(session: &Session, args: Timeline) -> CtlResult<()> {
         .glance(args.cluster_name.as_deref(), args.group)
         .await?;
     let records = Records::fetch(session, &cluster, args.limit).await;
+    if !records.has_journal {
+        prose!("No journal of cluster {} could be read", cluster.scope);
+        return Ok(());
+    }
     let Some(change) = change::last_change(records.entries.clone()) else {
         prose!(
             "No change of leadership in the journals of cluster {}",

@@ -42,6 +42,19 @@ async fn timeline_uses_the_journals_that_it_can_read() {
 }
 
 #[tokio::test]
+async fn timeline_denies_a_change_only_if_it_has_read_a_journal() {
+    let stage = usual().await;
+    let (agents, route) = (&stage.agents, "GET /garden/journal?limit=500");
+    agents.answer("", route, 404, "");
+    let outcome = stage.gardenctl(&["timeline"], "");
+    assert_eq!(outcome.stdout, "No journal of cluster demo could be read\n");
+    assert_eq!(outcome.code, Some(0));
+    agents.answer("gd-b", route, 200, "");
+    let printed = stage.gardenctl(&["timeline"], "").stdout;
+    assert!(printed.starts_with("No change of leadership"), "{printed}");
+}
+
+#[tokio::test]
 async fn timeline_reports_how_long_a_failsafe_grant_delayed_the_new_leader() {
     let stage = usual().await;
     let journal = [
