@@ -53,7 +53,7 @@ pub fn leave(cluster: Cluster) -> Result<String> {
              gardenctl list                 show the members and their roles\n    \
              gardenctl switchover --force   make another node the leader\n    \
              psql \"$WRITES\"                 a session on the primary; \"$READS\": on a standby\n    \
-             ./deploy/demo --crash          kill the leader's node, as in a power failure\n    \
+             ./deploy/demo --crash          kill every process of the leader's node\n    \
              ./deploy/demo --start          start the killed node again\n    \
              ./deploy/demo --stop           stop and remove the cluster\n\n\
          The status page is at http://127.0.0.1:{}/garden/ui.\n\

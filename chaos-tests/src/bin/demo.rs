@@ -32,7 +32,7 @@ struct Cli {
 #[derive(Debug, Args)]
 #[group(multiple = false, conflicts_with_all = ["keep", "postgres", "ports"])]
 struct Left {
-    /// Kill every process of a node, as in a power failure. The default is the leader's node.
+    /// Kill every process of a node. The default is the leader's node.
     #[arg(long, value_name = "NODE", num_args = 0..=1, default_missing_value = "leader")]
     crash: Option<String>,
     /// Kill only the agent of a node. The default is the leader's node.
