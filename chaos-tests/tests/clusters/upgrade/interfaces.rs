@@ -273,6 +273,12 @@ fn fields(path: &str, value: &Value, facts: &mut Facts) {
         }
         Value::Object(map) => {
             for (key, value) in map {
+                // These keys are PostgreSQL's parameters, which depend on its version.
+                let key = if path.ends_with("$.profile.settings") {
+                    "*"
+                } else {
+                    key
+                };
                 fields(&format!("{path}.{key}"), value, facts);
             }
             "object"
