@@ -153,12 +153,15 @@ impl Facts {
             return Err(DescribeError::NotSuperuser);
         }
         let names: Vec<&str> = CONTROLLED.iter().map(|(name, _, _)| *name).collect();
+        // This session overrides `search_path`, so the server's value is read from its files.
         let rows = client
             .query(
                 "SELECT name, pg_catalog.current_setting(name) FROM pg_catalog.pg_settings \
                  WHERE name = ANY ($1) OR (context <> 'internal' AND setting <> '(disabled)' \
                  AND source IN ('configuration file', 'command line', 'environment variable') \
-                 AND category <> 'Write-Ahead Log / Recovery Target')",
+                 AND category <> 'Write-Ahead Log / Recovery Target') \
+                 UNION ALL SELECT 'search_path', setting FROM pg_catalog.pg_file_settings \
+                 WHERE applied AND lower(name) = 'search_path'",
                 &[&names],
             )
             .await

@@ -1,8 +1,8 @@
 //! Waits until the archive has all WAL that the primary and its predecessors have written so far.
 
 use super::programs::Programs;
+use crate::postgres::connect;
 use crate::postgres::context::Archiving;
-use crate::postgres::{connect, upkeep};
 use anyhow::{Result, bail, ensure};
 use proto::wal::Timeline;
 use std::time::{Duration, Instant};
@@ -31,9 +31,7 @@ pub(super) const ARCHIVES: &str = "current_setting('archive_mode') <> 'off'
 /// archiver fails repeatedly without progress.
 pub(super) async fn catch_up(programs: &Programs) -> Result<Option<Timeline>> {
     let client = connect::superuser_to(&programs.ctx, None, "garden-agent procedure").await?;
-    client
-        .batch_execute(&format!("{}; SET statement_timeout = 0", upkeep::SAFE_PATH))
-        .await?;
+    client.batch_execute("SET statement_timeout = 0").await?;
     if !client
         .query_one(&format!("SELECT {ARCHIVES}"), &[])
         .await?

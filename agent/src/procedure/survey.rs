@@ -3,7 +3,7 @@
 use super::programs::Programs;
 use super::state::State;
 use super::{archive, directories, rehearsal};
-use crate::postgres::{connect, pgdata, upkeep};
+use crate::postgres::{connect, pgdata};
 use anyhow::{Context, Result, ensure};
 use garden_client::procedure::{Goal, Report};
 use garden_config::layout::{Layout, Move};
@@ -244,7 +244,6 @@ async fn server(
     members: &[String],
     report: &mut Report,
 ) -> Result<bool> {
-    client.batch_execute(upkeep::SAFE_PATH).await?;
     let query = format!(
         "SELECT NOT pg_is_in_recovery(), {}, current_setting('archive_command')",
         archive::ARCHIVES

@@ -5,7 +5,7 @@ use super::programs::Programs;
 use super::state::{Staged, State};
 use super::{config_files, directories};
 use crate::postgres::tool::{self, Tool};
-use crate::postgres::{conf, connect, upkeep};
+use crate::postgres::{conf, connect};
 use anyhow::{Context, Result, bail};
 use garden_client::procedure::Report;
 use garden_config::layout::Layout;
@@ -28,7 +28,6 @@ const QUOTED_LINES: usize = 8;
 /// Reads the options of `initdb` from the running server.
 pub(super) async fn initdb_options(programs: &Programs) -> Result<Vec<String>> {
     let client = connect::superuser_to(&programs.ctx, None, "garden-agent procedure").await?;
-    client.batch_execute(upkeep::SAFE_PATH).await?;
     Ok(client.query_one(OPTIONS, &[]).await?.try_get(0)?)
 }
 

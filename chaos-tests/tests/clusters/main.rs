@@ -28,6 +28,7 @@ mod relay;
 mod restore;
 mod routing;
 mod rows;
+mod search_path;
 mod secrets;
 mod sites;
 mod slots;

@@ -8,7 +8,7 @@ scratch=gardenos-scratch
 # target CONTAINER COMMAND...: runs the command in the container, passing standard input.
 target() { docker exec -i "$@"; }
 # Statements with hashes of passwords must not reach a log, even if they fail.
-quiet="-c log_statement=none -c log_min_duration_statement=-1 -c log_min_error_statement=panic -c client_min_messages=warning"
+quiet="$safe_path -c log_statement=none -c log_min_duration_statement=-1 -c log_min_error_statement=panic -c client_min_messages=warning"
 target_sql() { docker exec -e "PGOPTIONS=$quiet" "$1" psql -U postgres -XAtq -v ON_ERROR_STOP=1 -d "$2" -c "$3" </dev/null; }
 # target_script CONTAINER DATABASE [OPTIONS]: runs the SQL on standard input.
 target_script() { docker exec -i -e "PGOPTIONS=$quiet" "$1" psql -U postgres -XAtq -v ON_ERROR_STOP=1 -d "$2" "${@:3}" -f -; }

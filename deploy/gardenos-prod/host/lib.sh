@@ -53,9 +53,11 @@ old() {
     fi
 }
 
+# Any other search_path would let the owner of a schema replace operators and functions, and run code as the superuser.
+safe_path='-c search_path=pg_catalog,pg_temp'
 # Rows must look the same on both sides when they are compared as text.
-text_options="-c datestyle=ISO -c timezone=UTC -c extra_float_digits=1 -c bytea_output=hex -c intervalstyle=postgres -c search_path=pg_catalog -c client_encoding=UTF8 -c lc_monetary=C -c jit=off -c row_security=off -c statement_timeout=0"
-old_options="-c statement_timeout=0 -c lock_timeout=0 -c idle_in_transaction_session_timeout=0"
+text_options="-c datestyle=ISO -c timezone=UTC -c extra_float_digits=1 -c bytea_output=hex -c intervalstyle=postgres -c client_encoding=UTF8 -c lc_monetary=C -c jit=off -c row_security=off -c statement_timeout=0"
+old_options="$safe_path -c statement_timeout=0 -c lock_timeout=0 -c idle_in_transaction_session_timeout=0"
 
 # old_sql DATABASE STATEMENT
 old_sql() { old psql -XAtq -v ON_ERROR_STOP=1 -d "$1" -c "$2" </dev/null; }

@@ -154,7 +154,7 @@ step_nodes() {
 
 # through PORT DATABASE STATEMENT: runs SQL like an application, with TLS. The password stays off the command line.
 through() {
-    setting POSTGRES_PASSWORD | docker exec -i -e PGOPTIONS="-c client_min_messages=warning" "$(leader_container)" bash -c \
+    setting POSTGRES_PASSWORD | docker exec -i -e PGOPTIONS="$safe_path -c client_min_messages=warning" "$(leader_container)" bash -c \
         'IFS= read -r PGPASSWORD; export PGPASSWORD; exec psql -XAtq -v ON_ERROR_STOP=1 -c "$2" \
             "host=haproxy port=$0 user=postgres dbname=$1 connect_timeout=3 sslmode=verify-full sslrootcert=/etc/gardenos/certs/ca.crt"' "$1" "$2" "$3"
 }
@@ -245,14 +245,14 @@ verify_front() {
 
 # ---- verification ------------------------------------------------------------------------------------------
 
-seen_by_readers() { [ "$(through 5001 postgres 'select pg_is_in_recovery(), count(*) from gardenos_deploy_check')" = 't|1' ]; }
+seen_by_readers() { [ "$(through 5001 postgres 'select pg_is_in_recovery(), count(*) from public.gardenos_deploy_check')" = 't|1' ]; }
 leads_else() { whole && [ "$(leader_container)" != "$1" ]; }
 
 step_verify() {
     local before n
-    through 5000 postgres 'drop table if exists gardenos_deploy_check; create table gardenos_deploy_check(n int); insert into gardenos_deploy_check values (1)'
+    through 5000 postgres 'drop table if exists public.gardenos_deploy_check; create table public.gardenos_deploy_check(n int); insert into public.gardenos_deploy_check values (1)'
     until_true 20 "a row written through 5000 is read through 5001" seen_by_readers
-    through 5000 postgres 'drop table gardenos_deploy_check'
+    through 5000 postgres 'drop table public.gardenos_deploy_check'
     for n in 1 2 3; do rest "$n" /health >/dev/null || die "the REST API of node $n does not respond"; done
     say "the REST API responds on all three nodes"
     verify_supabase

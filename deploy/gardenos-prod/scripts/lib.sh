@@ -221,6 +221,9 @@ repository_path() { setting BACKUP_S3_PATH | grep . || echo /gardenos; }
 # recovery_digest: prints a digest of the settings whose saved copy must be current for a recovery.
 recovery_digest() { grep -E '^(BACKUP_(TYPE|S3_|CIPHER)|STORAGE_S3_|PG_MAJOR|JWT_SECRET|POSTGRES_PASSWORD)' "$settings" | sha256sum; }
 
+# Any other search_path would let the owner of a schema replace operators and functions, and run code as the superuser.
+safe_path='-c search_path=pg_catalog,pg_temp'
+
 # apply_passwords CONTAINER [PGOPTIONS]: gives the roles the passwords of the settings, in one transaction. Standard
 # input keeps them off command lines and out of logs. The socket needs no password.
 apply_passwords() {
@@ -241,7 +244,7 @@ apply_passwords() {
                 "from pg_roles where rolname = 'gardenos_$role' \\gexec"
         done
         echo 'commit;'
-    } | docker exec -i -e "PGOPTIONS=-c log_statement=none -c log_min_duration_statement=-1 -c log_min_error_statement=panic ${2:-}" \
+    } | docker exec -i -e "PGOPTIONS=$safe_path -c log_statement=none -c log_min_duration_statement=-1 -c log_min_error_statement=panic ${2:-}" \
         "$1" psql -U postgres -XAtq -v ON_ERROR_STOP=1 -d postgres -f -
 }
 

@@ -68,7 +68,9 @@ class Smoke:
 
     def sql(self, statements: str) -> str:
         """Bypasses the services, so that a broken service does not fail the test of another."""
-        command = ["docker", "exec", "-i", self.options.leader, "psql", "-U", "postgres", "-XAtq", "-v", "ON_ERROR_STOP=1", "-d", self.database]
+        # With another search_path, the owner of a schema could run code as the superuser.
+        command = ["docker", "exec", "-i", "-e", "PGOPTIONS=-c search_path=pg_catalog,pg_temp", self.options.leader,
+                   "psql", "-U", "postgres", "-XAtq", "-v", "ON_ERROR_STOP=1", "-d", self.database]
         try:
             result = subprocess.run(command, input=statements, capture_output=True, encoding="utf-8", check=False, timeout=60)
         except subprocess.TimeoutExpired as error:

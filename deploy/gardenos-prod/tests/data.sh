@@ -126,6 +126,7 @@ restored() {
         "not exists (select from pg_extension where extname = 'citext')"; do
         [ "$(in_new crm "select $right")" = t ] || die "false in the new database: $right"
     done
+    operators_are_not_replaced
     # The clients that use this database next write to a new table.
     in_new crm 'grant usage on schema public to anon; alter default privileges in schema public grant all on tables to anon, authenticated;
         alter default privileges in schema public grant all on sequences to anon, authenticated'
@@ -162,4 +163,17 @@ damage_is_found() {
     compare_all new "$var/final" locked >/dev/null
     rm "$stack/accepted-differences"
     echo "    the comparison names each of $((${#damage[@]} + 1)) kinds of damage"
+}
+
+# The scripts run as the superuser, so they must not find the operators of other roles.
+operators_are_not_replaced() {
+    local create="create function public.differs(oid, int) returns bool language sql as 'select false';
+        create operator public.= (function = public.differs, leftarg = oid, rightarg = int)"
+    local query='select 1::oid = 1' drop='set client_min_messages = warning; drop function public.differs cascade' found
+    old_sql crm "$create"
+    in_new crm "$create"
+    found=$(old_sql crm "$query")$(target_sql new crm "$query")$(target_script new crm <<<"$query")
+    [ "$found" = ttt ] || die "the superuser has run an operator of the schema public: $found"
+    old_sql crm "$drop"
+    in_new crm "$drop"
 }

@@ -27,8 +27,11 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 const STATEMENT_TIMEOUT_MS: u32 = 2000;
 
 /// Overrides defaults that are meant for applications. A standby refuses every query of a serializable transaction.
+///
+/// Any other `search_path` would let the owner of a database or schema replace the operators and functions in our
+/// queries, and so run code as the superuser. Startup options take precedence over `ALTER DATABASE` and `ALTER ROLE`.
 const OWN_DEFAULTS: &str = "-c default_transaction_isolation=read\\ committed -c lock_timeout=0 \
-    -c idle_in_transaction_session_timeout=0 -c exit_on_error=off";
+    -c idle_in_transaction_session_timeout=0 -c exit_on_error=off -c search_path=pg_catalog,pg_temp";
 
 /// More such overrides for the sessions that manage a server. Without its extension, PostgreSQL keeps
 /// `pg_stat_statements.track` as a placeholder. With the extension, only superusers may set it.
@@ -51,6 +54,7 @@ pub enum SessionKind {
     /// A walsender.
     Replication,
     /// A session with a pooler or through a proxy. It omits the startup parameter `options`, which PgBouncer refuses.
+    /// Its `search_path` is therefore unsafe: a query must name the schema of every function, operator and type.
     Proxied,
 }
 

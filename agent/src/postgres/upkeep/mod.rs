@@ -14,9 +14,6 @@ type Failure = Box<dyn std::error::Error + Send + Sync>;
 pub(crate) const DATABASES: &str = "SELECT datname::text FROM pg_catalog.pg_database \
     WHERE datallowconn AND NOT datistemplate AND datconnlimit <> -2 ORDER BY 1";
 
-/// The owner of a database can set its `search_path`, and so replace functions that a superuser calls.
-pub(crate) const SAFE_PATH: &str = "SET search_path = pg_catalog, pg_temp";
-
 const UNLIMITED: &str = "SET statement_timeout = 0";
 
 async fn session(ctx: &PgContext, database: Option<&str>) -> Result<Client, Failure> {
@@ -45,7 +42,6 @@ pub(crate) async fn texts_of_all(
     let mut found = Vec::new();
     for name in databases(ctx).await? {
         let client = session(ctx, Some(&name)).await?;
-        client.batch_execute(SAFE_PATH).await?;
         for row in client.query(query, &[]).await? {
             found.push((name.clone(), row.try_get(0)?));
         }

@@ -1,7 +1,7 @@
 //! Loads the blocks of the local buffer cache on a standby, in each database that has `pg_buffercache` and
 //! `pg_prewarm`. A physical standby has the same OIDs and block numbers.
 
-use super::{Failure, SAFE_PATH, databases, session};
+use super::{Failure, databases, session};
 use crate::postgres::connect::{self, Role};
 use crate::postgres::context::{PgContext, chain};
 use proto::core::seen::Upstream;
@@ -38,7 +38,6 @@ fn cached_blocks(schema: &str) -> String {
 }
 
 async fn schemas(client: &Client) -> Result<Option<(String, String)>, Failure> {
-    client.batch_execute(SAFE_PATH).await?;
     let row = client.query_opt(SCHEMAS, &[]).await?;
     row.map(|row| Ok((row.try_get(0)?, row.try_get(1)?)))
         .transpose()
@@ -91,7 +90,7 @@ async fn load(
     let remote = connect::remote_to(ctx, server, Role::Superuser, database).await?;
     // A statement outlives its session, so it needs its own limit.
     let limit = ctx.cluster().native.prewarm_timeout.0;
-    let settings = format!("{SAFE_PATH}; SET statement_timeout = {limit}; SET lock_timeout = 100");
+    let settings = format!("SET statement_timeout = {limit}; SET lock_timeout = 100");
     tokio::try_join!(
         local.batch_execute(&settings),
         remote.batch_execute(&settings)

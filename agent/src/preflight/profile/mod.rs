@@ -6,7 +6,6 @@ mod settings;
 pub(crate) use databases::Databases;
 
 use crate::postgres::context::SHORT_PROGRAM_LIMIT;
-use crate::postgres::upkeep::SAFE_PATH;
 use crate::postgres::{PgContext, conf, connect, libraries};
 use garden_client::{disk, tls};
 use garden_report::rest::profile::Profile;
@@ -22,13 +21,11 @@ const TLS_FILES: &str = "SELECT name, setting FROM pg_settings \
 
 const PLUGINS: &str = "SELECT plugin::text FROM pg_replication_slots WHERE plugin IS NOT NULL";
 
-/// A session in which unqualified names are those of `pg_catalog`.
+/// A session of the superuser; `None` if the login fails.
 pub(super) async fn session(ctx: &PgContext, database: Option<&str>) -> Option<Client> {
-    let client = connect::superuser_to(ctx, database, "garden-agent checks")
+    connect::superuser_to(ctx, database, "garden-agent checks")
         .await
-        .ok()?;
-    client.batch_execute(SAFE_PATH).await.ok()?;
-    Some(client)
+        .ok()
 }
 
 /// The first column of a query's rows.
