@@ -33,6 +33,7 @@ pub struct Builder {
     patroni: Vec<u16>,
     disks: bool,
     slow_disks: bool,
+    etcd_disks: bool,
 }
 
 impl Builder {
@@ -52,6 +53,7 @@ impl Builder {
             patroni: Vec::new(),
             disks: false,
             slow_disks: false,
+            etcd_disks: false,
         }
     }
 
@@ -134,6 +136,12 @@ impl Builder {
         self
     }
 
+    /// Gives every etcd server a file system of its own, so that [`Cluster::cut_power`] also loses its unsynced writes.
+    pub fn etcd_disks(mut self, disks: bool) -> Self {
+        self.etcd_disks = disks;
+        self
+    }
+
     /// Throttles the file systems of [`Builder::disks`]; see [`crate::throttle`].
     pub fn slow_disks(mut self, slow: bool) -> Self {
         self.slow_disks = slow;
@@ -175,8 +183,14 @@ impl Builder {
         let members = (0..self.members)
             .map(|index| self.member(index, &ports, &dir, &binaries, user.as_ref()))
             .collect::<Result<Vec<_>>>()?;
+        let mut etcd_disks = Vec::new();
         let etcds = (0..self.etcds).map(|index| {
             let home = directory(&dir, &format!("etcd{}", index + 1), user.as_ref())?;
+            if self.etcd_disks {
+                disks::make(&home)?;
+                give(&home, user.as_ref())?;
+                etcd_disks.push(home.clone());
+            }
             let etcd = binaries.etcd.clone();
             Ok(Etcd::new(
                 (index, self.etcds),
@@ -200,6 +214,7 @@ impl Builder {
             binaries,
             members,
             etcds,
+            etcd_disks,
             haproxy,
             synchronous,
             janitor: Mutex::new(janitor),

@@ -49,6 +49,7 @@ pub struct Cluster {
     pub(crate) binaries: Binaries,
     pub(crate) members: Vec<Member>,
     pub(crate) etcds: Vec<Etcd>,
+    pub(crate) etcd_disks: Vec<PathBuf>,
     pub(crate) haproxy: Haproxy,
     pub(crate) synchronous: Value,
     pub(crate) janitor: Mutex<Janitor>,
@@ -392,7 +393,8 @@ impl Drop for Cluster {
             if !left.is_empty() {
                 eprintln!("processes {left:?} of {} did not exit", self.dir.display());
             }
-            for disk in self.members.iter().filter_map(Member::disk) {
+            let member_disks = self.members.iter().filter_map(Member::disk);
+            for disk in member_disks.chain(self.etcd_disks.iter().cloned()) {
                 crate::disks::remove(&disk);
             }
             let keep = failed || std::env::var_os(KEEP_VARIABLE).is_some();

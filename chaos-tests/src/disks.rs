@@ -6,16 +6,30 @@
 
 use crate::process::tool;
 use crate::throttle::SlowDevice;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use nix::errno::Errno;
 use nix::sched::{CloneFlags, unshare};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 /// The size, which is enough for the data and for all WAL that is kept.
 const MEGABYTES: u64 = 4096;
 
 /// The size of a slow disk, which also holds the large database of the benchmark. The files are sparse.
 const SLOW_MEGABYTES: u64 = 16_384;
+
+/// The request `FS_IOC_SHUTDOWN`, and its flag that keeps the file system from flushing its data or its journal.
+const SHUTDOWN: u32 = 0x8004_587D;
+const NO_LOG_FLUSH: u32 = 2;
+
+/// The major number of loop devices.
+const LOOP_MAJOR: u64 = 7;
+
+/// Time limit for killed processes to release their files.
+const UNMOUNT_LIMIT: Duration = Duration::from_secs(30);
 
 /// Moves this process into a mount namespace of its own. Must be called before any other thread is started.
 ///
@@ -31,7 +45,19 @@ pub fn enter() -> Result<()> {
 /// # Errors
 /// When a tool fails, for example because there are no loop devices.
 pub fn make(at: &Path) -> Result<()> {
-    let image = image(at, MEGABYTES)?;
+    image(at, MEGABYTES)?;
+    mount(at, None)
+}
+
+/// Mounts the file system that was made for this directory. `slow_device` is the device of [`make_slow`], if any.
+///
+/// # Errors
+/// When the kernel refuses.
+pub fn mount(at: &Path, slow_device: Option<&Path>) -> Result<()> {
+    if let Some(device) = slow_device {
+        return run("mount", &[device.as_ref(), at.as_ref()]);
+    }
+    let image = at.with_extension("img");
     run(
         "mount",
         &["-o".as_ref(), "loop".as_ref(), image.as_ref(), at.as_ref()],
@@ -44,7 +70,7 @@ pub fn make(at: &Path) -> Result<()> {
 /// When a tool fails, or the device cannot be throttled.
 pub fn make_slow(at: &Path) -> Result<SlowDevice> {
     let device = SlowDevice::attach(&image(at, SLOW_MEGABYTES)?)?;
-    run("mount", &[device.path.as_ref(), at.as_ref()])?;
+    mount(at, Some(&device.path))?;
     Ok(device)
 }
 
@@ -78,6 +104,63 @@ pub fn fill(at: &Path, free_bytes: u64) -> Result<PathBuf> {
 pub fn remove(at: &Path) {
     // An error means that it is not mounted, so there is nothing to do.
     let _ = run("umount", &["-l".as_ref(), at.as_ref()]);
+}
+
+/// Unmounts the file system as soon as no process uses it.
+///
+/// # Errors
+/// When it stays in use.
+pub fn unmount(at: &Path) -> Result<()> {
+    let end = Instant::now() + UNMOUNT_LIMIT;
+    loop {
+        match run("umount", &[at.as_ref()]) {
+            Err(_) if Instant::now() < end => std::thread::sleep(crate::wait::POLL),
+            result => return result,
+        }
+    }
+}
+
+/// Discards all writes that are only in the kernel's cache, and mounts the file system again.
+pub(crate) fn lose_unsynced(at: &Path, slow_device: Option<&Path>) -> Result<()> {
+    let root = std::fs::File::open(at).with_context(|| format!("open {}", at.display()))?;
+    let device = root.metadata()?.dev();
+    // On a directory that is not mounted, the request would shut down a file system of the machine.
+    let is_mounted = device != at.with_extension("img").metadata()?.dev();
+    ensure!(
+        is_mounted && nix::sys::stat::major(device) == LOOP_MAJOR,
+        "no disk of this cluster is mounted on {}",
+        at.display()
+    );
+    // SAFETY: the descriptor is open, and this request only reads one `u32`.
+    let status = unsafe { nix::libc::ioctl(root.as_raw_fd(), SHUTDOWN as _, &NO_LOG_FLUSH) };
+    Errno::result(status).context("shut down a file system")?;
+    drop(root);
+    unmount(at)?;
+    mount(at, slow_device)
+}
+
+/// Copies the frozen file system, for [`revert`].
+pub(crate) fn snapshot(at: &Path) -> Result<()> {
+    freeze(at)?;
+    let copied = copy(&at.with_extension("img"), &at.with_extension("snapshot"));
+    thaw(at).and(copied)
+}
+
+/// Replaces the contents of the file system with its last [`snapshot`].
+pub(crate) fn revert(at: &Path, slow_device: Option<&Path>) -> Result<()> {
+    let snapshot = at.with_extension("snapshot");
+    unmount(at)?;
+    // The image is overwritten and not renamed, because a slow device keeps it open.
+    let copied = copy(&snapshot, &at.with_extension("img"));
+    mount(at, slow_device).and(copied)?;
+    std::fs::remove_file(snapshot).context("remove a snapshot")
+}
+
+fn copy(from: &Path, to: &Path) -> Result<()> {
+    run(
+        "cp",
+        &["--sparse=always".as_ref(), from.as_ref(), to.as_ref()],
+    )
 }
 
 /// Makes all writes to the file system hang.

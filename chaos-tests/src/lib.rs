@@ -55,6 +55,7 @@ pub mod pgbench;
 pub mod pgbouncer;
 pub mod ports;
 pub mod post_mortem;
+pub mod power;
 pub mod procedures;
 pub mod process;
 pub mod report;

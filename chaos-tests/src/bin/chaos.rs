@@ -58,7 +58,7 @@ struct Args {
     /// Use the released Patroni as the agent (GARDEN_PATRONI, or what `./deploy/test` has installed).
     #[arg(long)]
     patroni: bool,
-    /// Put each data directory on a small separate file system, as the disk faults require.
+    /// Put each data directory on a small separate file system, as the disk faults require. Implied if --row names one.
     #[arg(long)]
     disks: bool,
     /// Use a busy database: slow disks, bulk loads, long transactions, an archive, and more power cuts. Implies --disks.
@@ -134,7 +134,7 @@ fn run(args: &Args) -> Result<bool> {
     if let Some(etcd) = &args.etcd {
         binaries.etcd.clone_from(etcd);
     }
-    let options = Options {
+    let mut options = Options {
         binaries,
         mode: args.mode,
         nodes: args.nodes,
@@ -145,6 +145,9 @@ fn run(args: &Args) -> Result<bool> {
         busy: args.busy,
         logs: args.logs.clone(),
     };
+    options.disks |= chaos::all(options.lease())
+        .iter()
+        .any(|row| row.trouble.needs_disks() && args.row.iter().any(|name| name == row.name));
     if args.list {
         for row in chaos::all(options.lease()) {
             println!("{:26}{}", row.name, row.what);

@@ -379,6 +379,7 @@ async fn build(options: &Options, network: Option<&Network>) -> Result<Cluster> 
         .networks(network.map(Network::namespaces).unwrap_or_default())
         .etcd_networks(network.map(Network::etcd_namespaces).unwrap_or_default())
         .disks(options.disks)
+        .etcd_disks(options.disks)
         .slow_disks(options.busy)
         .prefix(PREFIX)
         .configure(|settings| {

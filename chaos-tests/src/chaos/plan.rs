@@ -2,7 +2,7 @@
 
 use super::episode::Episode;
 use super::faults::{Hold, Row};
-use super::inject::{ProcessFault, Trouble};
+use super::inject::{DiskFault, Trouble};
 use std::time::Duration;
 
 /// The longest random fault.
@@ -36,7 +36,7 @@ impl Plan {
 
     /// Makes about every tenth fault a power cut. Otherwise an hour would have only one or two.
     pub(super) fn favour_power_cuts(&mut self) {
-        let is_cut = |row: &&Row| row.trouble == Trouble::Process(ProcessFault::PowerCut);
+        let is_cut = |row: &&Row| row.trouble == Trouble::Disk(DiskFault::PowerCut);
         if let Some(cut) = self.rows.iter().find(is_cut).copied() {
             self.rows
                 .extend(std::iter::repeat_n(cut, self.rows.len() / 10));

@@ -3,6 +3,7 @@
 mod etcd;
 mod forecasts;
 mod network;
+mod older_disks;
 mod servers;
 
 use super::inject::{ProcessFault, Trouble, Who};
@@ -202,6 +203,7 @@ pub fn all(lease: Duration) -> Vec<Row> {
     all.extend(servers::handovers());
     all.extend(servers::operators());
     all.extend(servers::disks());
+    all.extend(older_disks::reverts());
     all
 }
 
@@ -340,9 +342,9 @@ fn nodes(lease: Duration) -> Vec<Row> {
             seconds(2),
         ),
         process(
-            "power-cut",
+            "everything-killed",
             "SIGKILL of everything on all nodes, and of etcd",
-            P::PowerCut,
+            P::EverythingKilled,
             seconds(2),
         ),
     ]

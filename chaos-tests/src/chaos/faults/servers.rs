@@ -185,6 +185,12 @@ pub(super) fn disks() -> Vec<Row> {
     let row = |name, what, fault, hold| Row::new(name, what, Trouble::Disk(fault), hold);
     vec![
         row(
+            "power-cut",
+            "all nodes and etcd lose power, and their unsynced writes",
+            D::PowerCut,
+            seconds(2),
+        ),
+        row(
             "disk-full",
             "the primary's disk is full",
             D::Full,

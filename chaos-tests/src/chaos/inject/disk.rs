@@ -18,6 +18,8 @@ pub enum DiskFault {
     StandbysStalled,
     /// Writes to the primary's disk hang, and an operator orders a failover.
     StalledThenFailover,
+    /// All nodes and etcd are killed, and their disks lose what was not synced.
+    PowerCut,
 }
 
 /// How much is written at a time.
@@ -43,6 +45,14 @@ impl DiskFault {
                 }
                 Ok(())
             }
+            Self::PowerCut => {
+                // A process that waits for a frozen disk cannot be killed.
+                thaw(scene.held)?;
+                scene.cluster.cut_power()?;
+                // The file that fills a disk may be among the lost writes.
+                scene.held.files.retain(|file| file.exists());
+                Ok(())
+            }
             Self::Stalled(who) => stall(scene.member(who)?.disk(), scene.held),
             Self::StandbysStalled => {
                 for index in &scene.now.replicas {
@@ -65,10 +75,14 @@ fn stall(disk: Option<PathBuf>, held: &mut Held) -> Result<()> {
     Ok(())
 }
 
+fn thaw(held: &mut Held) -> Result<()> {
+    held.frozen
+        .drain(..)
+        .try_for_each(|disk| disks::thaw(&disk))
+}
+
 pub(super) fn heal(held: &mut Held) -> Result<()> {
-    for disk in held.frozen.drain(..) {
-        disks::thaw(&disk)?;
-    }
+    thaw(held)?;
     for file in held.files.drain(..) {
         std::fs::remove_file(&file).with_context(|| format!("remove {}", file.display()))?;
     }

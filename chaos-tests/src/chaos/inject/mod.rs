@@ -2,12 +2,14 @@
 
 mod disk;
 mod etcd;
+mod older_disk;
 mod operator;
 mod packets;
 mod processes;
 
 pub use disk::DiskFault;
 pub use etcd::EtcdFault;
+pub use older_disk::{OlderDisk, While};
 pub(super) use operator::HANG;
 pub use operator::OperatorFault;
 pub use packets::PacketFault;
@@ -43,6 +45,8 @@ pub enum Trouble {
     Etcd(EtcdFault),
     /// The disk of a data directory.
     Disk(DiskFault),
+    /// Disks that go back in time.
+    OlderDisk(OlderDisk),
     /// Something that an operator does.
     Operator(OperatorFault),
 }
@@ -72,6 +76,9 @@ pub struct Held {
     mode_changed: bool,
     record_garbled: bool,
     etcd_wiped: bool,
+    /// Members whose disks have a snapshot.
+    snapshots: Vec<usize>,
+    all_reverted: bool,
 }
 
 impl Trouble {
@@ -82,7 +89,7 @@ impl Trouble {
 
     /// Whether the nodes need disks of their own.
     pub fn needs_disks(self) -> bool {
-        matches!(self, Self::Disk(_))
+        matches!(self, Self::Disk(_) | Self::OlderDisk(_))
     }
 
     /// Whether the fault destroys data in etcd that an operator may have to replace.
@@ -127,7 +134,7 @@ impl Trouble {
                 E::LeaderGone | E::LeaderStopped | E::AllStopped | E::QuorumGone | E::AllGone
             ),
             Self::Disk(_) => true,
-            Self::Operator(_) => false,
+            Self::OlderDisk(_) | Self::Operator(_) => false,
         }
     }
 
@@ -166,6 +173,7 @@ impl Trouble {
             Self::Packets(fault) => fault.inject(scene).await,
             Self::Etcd(fault) => fault.inject(scene).await,
             Self::Disk(fault) => fault.inject(scene).await,
+            Self::OlderDisk(fault) => fault.inject(scene).await,
             Self::Operator(fault) => fault.inject(scene).await,
         }
     }
@@ -228,6 +236,7 @@ pub async fn heal(cluster: &Cluster, network: Option<&Network>, held: &mut Held)
     }
     etcd::heal(cluster, held).await?;
     operator::heal(cluster, held).await?;
+    older_disk::accept_loss(cluster, held).await?;
     operator::name_the_best(cluster, held).await
 }
 

@@ -189,7 +189,7 @@ async fn twice(scene: &Fixture<'_>, switchover: &[&str]) -> Result<()> {
     Ok(())
 }
 
-async fn pause(scene: &mut Fixture<'_>) -> Result<()> {
+pub(super) async fn pause(scene: &mut Fixture<'_>) -> Result<()> {
     scene.held.paused = true;
     scene.cluster.ctl_ok(&["pause", SCOPE, "--wait"]).await?;
     Ok(())
@@ -279,7 +279,7 @@ pub(super) async fn name_the_best(cluster: &Cluster, held: &mut Held) -> Result<
 }
 
 /// The name of the member with the most WAL, by timeline first and then by position.
-async fn most_wal(cluster: &Cluster) -> Option<String> {
+pub(super) async fn most_wal(cluster: &Cluster) -> Option<String> {
     let mut best = None;
     for member in cluster.members() {
         if let Some(status) = member.status().await {

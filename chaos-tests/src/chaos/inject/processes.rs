@@ -1,7 +1,6 @@
 //! Faults of processes, by signals.
 
 use super::{Fixture, Who, is_stopped, send, stop};
-use crate::cluster::Cluster;
 use crate::fault::Fault;
 use crate::member::Member;
 use crate::process;
@@ -53,7 +52,7 @@ pub enum ProcessFault {
     /// SIGKILL of everything but etcd.
     AllLost,
     /// SIGKILL of all nodes and etcd at the same moment.
-    PowerCut,
+    EverythingKilled,
     /// SIGKILL of the postmaster.
     PostmasterGone(Who),
     /// SIGSTOP of the postmaster.
@@ -105,7 +104,7 @@ impl ProcessFault {
                 primary.lose()
             }
             Self::AllLost => scene.cluster.members().iter().try_for_each(Member::lose),
-            Self::PowerCut => power_cut(scene.cluster),
+            Self::EverythingKilled => scene.cluster.kill_everything(),
             Self::PostmasterGone(who) => {
                 Fault::KillPostmaster(scene.index(who)?).inject(scene.cluster)
             }
@@ -151,24 +150,6 @@ async fn walsenders(scene: &Fixture<'_>) -> Result<Vec<i32>> {
     let standby = &scene.member(Who::Standby)?.name;
     let query = format!("SELECT pid FROM pg_stat_replication WHERE application_name = '{standby}'");
     pids(scene.member(Who::Primary)?, &query).await
-}
-
-fn power_cut(cluster: &Cluster) -> Result<()> {
-    let members = cluster.members();
-    let pids: Vec<i32> = members
-        .iter()
-        .flat_map(|member| process::below(&member.dir))
-        .collect();
-    for etcd in cluster.etcds() {
-        etcd.signal(Signal::SIGKILL)?;
-    }
-    // A process may need seconds to exit on a slow disk, and no other process may continue meanwhile.
-    for pid in pids {
-        // A backend may have exited already.
-        let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
-    }
-    cluster.etcds().iter().try_for_each(|etcd| etcd.stop())?;
-    members.iter().try_for_each(Member::lose)
 }
 
 fn kill_agent(member: &Member) -> Result<()> {
