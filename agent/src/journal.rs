@@ -270,6 +270,8 @@ struct FileWriter {
     path: PathBuf,
     file: File,
     size: u64,
+    /// The directory has not been synced since the file was opened.
+    name_unsynced: bool,
 }
 
 impl FileWriter {
@@ -286,28 +288,47 @@ impl FileWriter {
             path: path.to_owned(),
             file,
             size,
+            name_unsynced: true,
         })
     }
 
     fn run(mut self, entries: &Receiver<ToWriter>) {
-        while let Ok(message) = entries.recv() {
-            match message {
-                ToWriter::Entry(entry) => {
-                    if let Err(err) = self.write(&entry) {
-                        tracing::warn!("cannot write the decision journal: {err}");
-                    }
-                }
-                ToWriter::Flush(done) => {
-                    let _ = done.try_send(());
+        while let Ok(first) = entries.recv() {
+            // One sync covers all waiting entries, so that the writer keeps up on a slow disk.
+            let batch: Vec<_> = std::iter::once(first).chain(entries.try_iter()).collect();
+            let mut waiting = Vec::new();
+            let mut written = Ok(());
+            for message in batch {
+                match message {
+                    ToWriter::Entry(entry) => written = written.and(self.write(&entry)),
+                    ToWriter::Flush(done) => waiting.push(done),
                 }
             }
+            if let Err(err) = written.and(self.sync()) {
+                tracing::warn!("cannot write the decision journal: {err}");
+            }
+            for done in waiting {
+                let _ = done.try_send(());
+            }
         }
+    }
+
+    /// The last decisions before a reset of the machine are those that explain it.
+    fn sync(&mut self) -> std::io::Result<()> {
+        self.file.sync_data()?;
+        if let Some(dir) = self.path.parent()
+            && std::mem::take(&mut self.name_unsynced)
+        {
+            File::open(dir)?.sync_all()?;
+        }
+        Ok(())
     }
 
     fn write(&mut self, entry: &Entry) -> std::io::Result<()> {
         let mut line = serde_json::to_vec(entry)?;
         line.push(b'\n');
         if self.size > FILE_BYTES_MAX {
+            self.file.sync_data()?;
             std::fs::rename(&self.path, older(&self.path))?;
             *self = Self::open(&self.path)?;
         }

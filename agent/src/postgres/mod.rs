@@ -41,6 +41,7 @@ pub use context::lost_records::Lost;
 pub use context::progress::Meter;
 pub use context::{Copied, PgContext};
 pub use handle::Postgres;
+pub(crate) use jobs::flush;
 pub use jobs::would_start::{Installed, libraries, start_obstacle};
 pub use shared::event::PgEvent;
 pub(crate) use shared::tool;

@@ -8,7 +8,7 @@ use super::private::{PORT, Private};
 use super::programs::Programs;
 use super::state::{Staged, State, create_private};
 use super::{config_files, directories, upgrade};
-use crate::postgres::{connect, pgdata};
+use crate::postgres::{connect, flush, pgdata};
 use anyhow::{Context, Result, bail, ensure};
 use garden_client::procedure::Report;
 use proto::ids::SystemId;
@@ -129,6 +129,8 @@ async fn fetch(programs: &Programs, time: &str, system: SystemId) -> Result<()> 
         !has_links && !has_map,
         "the backup has tablespaces or a separate WAL directory, which are not supported"
     );
+    programs.doing("syncing the restored files");
+    programs.run(flush::program(&programs.ctx)).await?;
     for name in [
         "standby.signal",
         "postmaster.pid",

@@ -348,13 +348,16 @@ fn replace(pg: &PostgresConfig, path: &Path, text: &str) -> Result<bool, ConfErr
 
 /// Writes a file, following a symbolic link. A bind-mounted file, as in a container, cannot be replaced by a rename and
 /// is overwritten in place.
-fn write_where_it_is(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
+pub(super) fn write_where_it_is(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
     let place = match path.is_symlink() {
         true => std::fs::canonicalize(path)?,
         false => path.to_owned(),
     };
     match write_durably(&place, text, mode) {
-        Err(err) if err.kind() == io::ErrorKind::ResourceBusy => std::fs::write(&place, text),
+        Err(err) if err.kind() == io::ErrorKind::ResourceBusy => {
+            std::fs::write(&place, text)?;
+            std::fs::File::open(&place)?.sync_all()
+        }
         other => other,
     }
 }

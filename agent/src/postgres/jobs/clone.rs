@@ -5,6 +5,7 @@
 //! started (S18).
 
 use super::config_copies::restore_config_copies;
+use super::flush;
 use super::lost;
 use super::mark;
 use super::start;
@@ -363,7 +364,7 @@ async fn by_command(
     let env = connect::environment(config, Role::Replication);
     let tool = tool.envs(env).told().dies_with_us();
     match mark::during_script(&config.data_dir, &what, job.tool(tool)).await? {
-        Ok(_) => Ok(()),
+        Ok(_) => flush::data_dir(job).await,
         Err(JobError::Cancelled) => Err(JobError::Cancelled),
         Err(failure) => {
             tracing::error!(%failure, method = method.name, "replica method failed");

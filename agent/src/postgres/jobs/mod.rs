@@ -13,6 +13,7 @@ pub(crate) mod clone;
 mod config_copies;
 pub mod copy_slots;
 pub(crate) mod cut_off;
+pub(crate) mod flush;
 pub(crate) mod follow;
 pub(crate) mod gaps;
 pub(crate) mod lost;

@@ -3,6 +3,7 @@
 mod aside;
 mod roles;
 
+use super::flush;
 use super::mark::{during_program, during_script};
 use super::promote;
 use super::reload;
@@ -26,7 +27,7 @@ use proto::ids::SystemId;
 use roles::after_start;
 use std::fs;
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -141,7 +142,10 @@ async fn create(
     let what = mark(config);
     match &bootstrap.method {
         None => during_program(&dir, &what, initdb(job, config, bootstrap)).await??,
-        Some(method) => during_script(&dir, &what, custom(job, config, method)).await??,
+        Some(method) => {
+            during_script(&dir, &what, custom(job, config, method)).await??;
+            flush::data_dir(job).await?;
+        }
     }
     add_access_rules(job, config, bootstrap).await?;
     // The "unfinished" marker file stays until the cluster is registered in etcd. If the agent is
@@ -252,11 +256,11 @@ async fn add_access_rules(
     let (made, path) = (pg.data_dir.join("pg_hba.conf"), settings::hba_file(pg));
     let lines = bootstrap.pg_hba.join("\n");
     job.blocking(move || {
-        if !path.exists() {
-            fs::copy(made, &path)?;
-        }
-        let mut file = fs::OpenOptions::new().append(true).open(path)?;
-        file.write_all(format!("\n{lines}\n").as_bytes())
+        let original = if path.exists() { &path } else { &made };
+        let mode = fs::metadata(original)?.mode() & 0o777;
+        let mut rules = fs::read(original)?;
+        rules.extend(format!("\n{lines}\n").bytes());
+        conf::write_where_it_is(&path, &rules, mode)
     })
     .await
 }
