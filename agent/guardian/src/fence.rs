@@ -126,22 +126,29 @@ impl Sweeper {
             .map(|(p, _)| p)
     }
 
-    /// Marks the processes in `scope`: first the direct matches, then their descendants.
+    /// Marks the processes in `scope`. The directory is checked last and only for the remaining processes, because
+    /// that check can wait for a network file system.
     fn mark(&mut self, scope: &Scope<'_>) {
-        let Self { list, member } = self;
-        list.sort_unstable_by_key(|p| p.pid);
-        member.clear();
-        member.extend(list.iter().map(|p| {
-            let is_postmaster = scope
+        self.list.sort_unstable_by_key(|p| p.pid);
+        self.member.clear();
+        let is_postmaster = |p: &Process| {
+            scope
                 .postmaster
-                .is_some_and(|m| m.pid == p.pid && m.start == p.start);
-            let is_server = || {
-                scope
-                    .data_dir
-                    .is_some_and(|dir| proc::is_server_in(p.pid, dir))
-            };
-            is_postmaster || (!scope.spared.contains(&p.pid) && p.is_alive() && is_server())
-        }));
+                .is_some_and(|m| m.pid == p.pid && m.start == p.start)
+        };
+        self.member.extend(self.list.iter().map(is_postmaster));
+        self.mark_descendants(scope);
+        let Some(dir) = scope.data_dir else { return };
+        for (process, member) in self.list.iter().zip(&mut self.member) {
+            if !*member && process.is_alive() && !scope.spared.contains(&process.pid) {
+                *member = proc::is_server_in(process.pid, dir);
+            }
+        }
+        self.mark_descendants(scope);
+    }
+
+    fn mark_descendants(&mut self, scope: &Scope<'_>) {
+        let Self { list, member } = self;
         let mut changed = true;
         while changed {
             changed = false;

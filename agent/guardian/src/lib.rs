@@ -25,6 +25,7 @@
 //! process. The client is in the crate `garden-agent`, because it needs an async runtime.
 
 pub mod clock;
+pub mod directory;
 pub mod fence;
 pub mod kernel;
 pub mod namespace;

@@ -5,6 +5,8 @@
     reason = "getdents64 and readlink on buffers of our own: std's forms allocate"
 )]
 
+use crate::directory::DirectoryId;
+use nix::errno::Errno;
 use nix::fcntl::{OFlag, open};
 use nix::libc;
 use nix::sys::stat::Mode;
@@ -138,10 +140,41 @@ pub fn is_server_in(pid: i32, data_dir: &[u8]) -> bool {
         || Server::of(pid) == Some(Server::Child)
 }
 
-/// Whether `directory` is the working directory of the process `pid`.
+/// Whether `directory` is the working directory of the process `pid`, or was until it was removed or hidden by a mount.
 pub fn works_in(pid: i32, directory: &[u8]) -> bool {
     let mut buffer = [0u8; LINK_MAX];
-    link(pid, "cwd", &mut buffer) == Some(directory)
+    link(pid, "cwd", &mut buffer) == Some(directory) && !has_own_directory(pid, directory)
+}
+
+/// Whether `path` is known to name another directory for the process than for us, as it may in a container. If that is
+/// unknown, the process counts as ours, because fencing must not miss a server.
+fn has_own_directory(pid: i32, path: &[u8]) -> bool {
+    let (mut first, mut second) = ([0u8; LINK_MAX], [0u8; LINK_MAX]);
+    let me = nix::unistd::getpid().as_raw();
+    if link(pid, "ns/mnt", &mut first) == link(me, "ns/mnt", &mut second) {
+        return false;
+    }
+    // A server whose working directory is hidden still writes its control file by this path, so both count.
+    let (Some(used), Some(named)) = (
+        directory_of(pid, "cwd", b""),
+        directory_of(pid, "root", path),
+    ) else {
+        return false;
+    };
+    match DirectoryId::of(path) {
+        Ok(ours) => ours != used && ours != named,
+        Err(error) => error == Errno::ENOENT,
+    }
+}
+
+/// The directory at the path `below` from a link of a process.
+fn directory_of(pid: i32, name: &str, below: &[u8]) -> Option<DirectoryId> {
+    let mut path = [0u8; LINK_MAX];
+    let mut rest = path.as_mut_slice();
+    write!(rest, "/proc/{pid}/{name}").ok()?;
+    rest.write_all(below).ok()?;
+    let length = LINK_MAX - rest.len();
+    DirectoryId::of(path.get(..length)?).ok()
 }
 
 /// The kind of a `postgres` process, according to its command line.
@@ -202,7 +235,7 @@ pub fn all(into: &mut Vec<Process>) -> nix::Result<()> {
                 size_of_val(&buffer),
             )
         };
-        let n = usize::try_from(nix::errno::Errno::result(n)?).unwrap_or(0);
+        let n = usize::try_from(Errno::result(n)?).unwrap_or(0);
         if n == 0 {
             return Ok(());
         }

@@ -199,12 +199,17 @@ pub fn hold(pid: i32) -> Result<Postmaster, SpawnError> {
 }
 
 /// Removes the lock files of a zombie postmaster. PostgreSQL considers that pid alive and refuses to start, and a
-/// container's init process may reap late or never.
+/// container's init process may reap late or never. Also removes a `postmaster.pid` whose contents a power cut has lost.
 fn forget_the_dead(data_dir: &Path) {
     let file = data_dir.join("postmaster.pid");
     let Ok(text) = std::fs::read_to_string(&file) else {
         return;
     };
+    // A server that is starting right now also has an empty file for a moment.
+    if text.bytes().all(|byte| byte == 0) && is_unused(data_dir) {
+        let _ = std::fs::remove_file(&file);
+        return;
+    }
     // Lines of the file (PostgreSQL's `miscadmin.h`): pid, directory, start time, port, socket directory.
     let mut lines = text.lines();
     let Some(pid) = lines.next().and_then(|line| line.trim().parse().ok()) else {
@@ -224,6 +229,14 @@ fn forget_the_dead(data_dir: &Path) {
         let _ = std::fs::remove_file(&file);
         return;
     }
+}
+
+/// Whether it is known that no server process works in this directory.
+fn is_unused(data_dir: &Path) -> bool {
+    let mut all = Vec::new();
+    let uses_it =
+        |process: &Process| proc::is_server_in(process.pid, data_dir.as_os_str().as_bytes());
+    proc::all(&mut all).is_ok() && !all.iter().any(uses_it)
 }
 
 /// Adopts a running postmaster.

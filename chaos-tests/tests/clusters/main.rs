@@ -7,6 +7,7 @@ mod bootstrap;
 mod calm;
 mod configuration;
 mod crash_restart;
+mod disks;
 mod doctor;
 mod emergencies;
 mod etcd_outage;

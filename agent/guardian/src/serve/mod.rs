@@ -75,7 +75,7 @@ pub struct Guardian {
     oom_score: i32,
     /// Since when the guardian has been idle.
     idle_since: Option<MonoTime>,
-    /// The agent has allowed the guardian to exit.
+    /// The agent, or SIGTERM in its absence, has allowed the guardian to exit.
     may_leave: bool,
     /// PostgreSQL gets a PID namespace.
     namespace: bool,
@@ -93,8 +93,8 @@ impl Guardian {
         let data_dir = canonical(&args.data_dir);
         let agents = Agents::listen(&data_dir)?;
         let mut set = SigSet::empty();
-        // Ignore TERM, INT and HUP. A signal to the whole unit asks for a clean shutdown of PostgreSQL, which the agent
-        // performs.
+        // Survive TERM, INT and HUP. A signal to the whole unit asks for a clean shutdown of PostgreSQL, which the
+        // agent performs.
         let ignored = [
             Signal::SIGTERM,
             Signal::SIGINT,
@@ -158,9 +158,13 @@ impl Guardian {
                 return 0;
             }
             self.wait(wake);
+            let terminated = self.read_signals();
             self.reap();
             self.watch_postmaster();
             self.listen();
+            if terminated {
+                self.stop_lingering();
+            }
             self.measure_again();
         }
     }
@@ -235,9 +239,28 @@ impl Guardian {
         self.agents.poll(&fds);
     }
 
+    /// Consumes the pending signals, and returns whether SIGTERM was among them.
+    fn read_signals(&mut self) -> bool {
+        let mut terminated = false;
+        while let Ok(Some(signal)) = self.signals.read_signal() {
+            terminated |= signal.ssi_signo == Signal::SIGTERM as u32;
+        }
+        terminated
+    }
+
+    /// Handles SIGTERM. If the machine shuts down, no agent will reconnect, and waiting would delay the power-off.
+    fn stop_lingering(&mut self) {
+        if !self.agents.is_connected() && self.clock.armed().is_none() {
+            note!(
+                "INFO",
+                "received SIGTERM: exiting as soon as PostgreSQL has stopped"
+            );
+            self.may_leave = true;
+        }
+    }
+
     /// Reaps all children that have exited: the postmaster, orphans and helper processes.
     fn reap(&mut self) {
-        while let Ok(Some(_)) = self.signals.read_signal() {}
         loop {
             let flags = WaitPidFlag::WNOHANG | WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT;
             let ended = match waitid(Id::All, flags) {

@@ -9,6 +9,7 @@ pub mod settings;
 mod text;
 pub(crate) mod units;
 
+pub use super::pgdata::main_file;
 pub(crate) use text::escape;
 pub(super) use text::{replace_include, restore_include};
 
@@ -224,11 +225,6 @@ fn render_command(program: PathBuf, pg: &PostgresConfig, server: &Settings) -> V
             .map(|(name, value)| format!("--{name}={value}").into()),
     );
     command
-}
-
-/// `<config_dir>/postgresql.conf`.
-pub fn main_file(pg: &PostgresConfig) -> PathBuf {
-    pg.config_dir.join(format!("{}.conf", pg.config_base_name))
 }
 
 fn base_name(pg: &PostgresConfig) -> String {

@@ -2,6 +2,7 @@
 //! of the files there.
 
 use crate::postgres::pgdata;
+use crate::postgres::pgdata::conf_line::value_of;
 use garden_client::disk;
 use std::io;
 use std::path::Path;
@@ -93,21 +94,6 @@ fn fit_in(dir: &Path, conf_dir: &Path, base: &Path) -> io::Result<()> {
     let lines = text.split_inclusive('\n').filter(|line| !names_place(line));
     let text: String = lines.collect();
     pgdata::write_durably(base, text.as_bytes(), pgdata::file_mode(dir))
-}
-
-/// The value that a line of `postgresql.conf` gives to this setting, without its quotes.
-fn value_of<'a>(name: &str, line: &'a str) -> Option<&'a str> {
-    let line = line.trim_start();
-    let (word, rest) = (line.get(..name.len())?, line.get(name.len()..)?);
-    let separated = rest.starts_with(|c: char| c.is_whitespace() || "='".contains(c));
-    if !word.eq_ignore_ascii_case(name) || !separated {
-        return None;
-    }
-    let value = rest.trim_start().trim_start_matches('=').trim_start();
-    match value.strip_prefix('\'') {
-        Some(quoted) => quoted.split('\'').next(),
-        None => value.split([' ', '\t', '#']).next(),
-    }
 }
 
 #[cfg(test)]

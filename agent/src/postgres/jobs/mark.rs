@@ -4,7 +4,9 @@
 //! removes the marker when the whole job has succeeded.
 
 use super::wipe::unescape;
-use crate::postgres::pgdata::{self, outside};
+use crate::postgres::pgdata::{self, outside, replaced};
+use garden_guardian::directory::DirectoryId;
+
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -16,12 +18,39 @@ const POLL: Duration = Duration::from_millis(10);
 
 /// Runs `initdb` or `pg_basebackup`. Both refuse a directory that is not empty, so the marker file is written only
 /// after their first file appears.
+///
+/// Fails if the directory is [`replaced`] meanwhile, because neither directory then has all files.
 pub(crate) async fn during_program<T>(
     dir: &Path,
     what: &str,
     work: impl Future<Output = T>,
 ) -> io::Result<T> {
-    polling(dir, what, work, mark_if_filled).await
+    let original = DirectoryId::of(dir)?;
+    let is_replaced = || DirectoryId::of(dir).is_ok_and(|now| now != original);
+    let mut work = Box::pin(work);
+    let mut tick = tokio::time::interval(POLL);
+    loop {
+        let done = tokio::select! {
+            done = &mut work => Some(done),
+            _ = tick.tick() => None,
+        };
+        if is_replaced() {
+            // This kills the program, which would empty the other directory if it failed.
+            drop(work);
+            replaced::mark(dir)?;
+            return Err(io::Error::other(format!(
+                "another directory was mounted or moved to {} while it was being filled",
+                dir.display()
+            )));
+        }
+        // Only a failure of the last attempt is reported.
+        let marked = mark_if_filled(dir, what);
+        if let Some(done) = done {
+            marked?;
+            outside::remove(dir)?;
+            return Ok(done);
+        }
+    }
 }
 
 /// Runs an operator's script, and writes nothing into the directory meanwhile (see [`outside`]), unless that is a
@@ -34,7 +63,7 @@ pub(crate) async fn during_script<T>(
     if is_mount_point(dir) {
         // Keep the marker file inside a mount point: no script can remove that directory, and in a container its parent
         // is not persistent.
-        return during_program(dir, what, work).await;
+        return polling(dir, what, work, mark_if_filled).await;
     }
     if let Err(err) = outside::write(dir, what) {
         // Fall back to a marker file inside the data directory. The parent directory is not
@@ -44,7 +73,7 @@ pub(crate) async fn during_script<T>(
             "cannot write to the parent of the data directory: the file {}, which marks the data as incomplete, is kept inside the data directory while the bootstrap or clone script runs",
             pgdata::UNFINISHED_FILE
         );
-        return during_program(dir, what, work).await;
+        return polling(dir, what, work, mark_if_filled).await;
     }
     polling(dir, what, work, outside::write).await
 }

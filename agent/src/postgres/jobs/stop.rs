@@ -12,7 +12,7 @@ use crate::postgres::PgEvent;
 use crate::postgres::connect;
 use crate::postgres::context::chain;
 use crate::postgres::pgdata;
-use crate::postgres::pgdata::{children, controldata};
+use crate::postgres::pgdata::{children, controldata, replaced};
 use crate::postgres::shared::tool::Tool;
 use crate::postgres::shared::{JobCx, JobError, ProcessSet, Shared};
 use garden_config::value::shell_words;
@@ -37,6 +37,9 @@ const QUIT_LIMIT: Duration = Duration::from_secs(6);
 
 /// How long the guardian may take to kill the processes that survive SIGQUIT.
 const FENCE_LIMIT: Duration = Duration::from_secs(10);
+
+/// How long a hung disk may delay a stop. The check of the directory then continues in the background.
+const DIRECTORY_LIMIT: Duration = Duration::from_millis(250);
 
 /// The options of a shutdown.
 pub(crate) struct Stop {
@@ -89,12 +92,17 @@ pub(crate) async fn run(job: &JobCx, stop: &Stop, why: StopReason) -> Result<Job
 
 /// Stops all PostgreSQL processes. If the job is cancelled after the signal was sent, the shutdown continues.
 pub(crate) async fn halt(job: &JobCx, stop: &Stop) -> Result<(), JobError> {
-    match job.shared.process_set() {
+    let postmaster = match job.shared.process_set() {
         ProcessSet::Empty | ProcessSet::Unknown => return Ok(()),
         // There is no postmaster to signal, so the guardian process must kill the remaining
         // processes.
         ProcessSet::Orphans => return fence(job).await,
-        ProcessSet::Alive(pid) => adopt(job, pid).await?,
+        ProcessSet::Alive(pid) => pid,
+    };
+    adopt(job, postmaster).await?;
+    if has_lost_its_directory(job, postmaster).await {
+        // A checkpoint would write this server's control file into the other directory.
+        return quit(job).await;
     }
     if stop.checkpoint_first {
         job.enter(Phase::Checkpoint).await;
@@ -140,13 +148,41 @@ pub(crate) async fn halt(job: &JobCx, stop: &Stop) -> Result<(), JobError> {
             limit = limit.map(proto::time::human),
             "PostgreSQL has not stopped in time: requesting an immediate shutdown"
         );
-        job.enter(Phase::StoppingImmediately).await;
-        job.shared.guardian.signal(Signal::SIGQUIT)?;
-        if job.wait_empty(Some(QUIT_LIMIT)).await? {
-            return Ok(());
-        }
+        return quit(job).await;
     }
     fence(job).await
+}
+
+/// Requests an immediate shutdown, and kills the processes that survive it.
+async fn quit(job: &JobCx) -> Result<(), JobError> {
+    job.enter(Phase::StoppingImmediately).await;
+    job.shared.guardian.signal(Signal::SIGQUIT)?;
+    if job.wait_empty(Some(QUIT_LIMIT)).await? {
+        return Ok(());
+    }
+    fence(job).await
+}
+
+/// Whether the data directory was [`replaced`], perhaps since the last sample. The stop is the last chance to mark it.
+async fn has_lost_its_directory(job: &JobCx, postmaster: i32) -> bool {
+    let dir = job.ctx().data_dir();
+    let check = tokio::task::spawn_blocking(move || {
+        if !replaced::is_under(postmaster, &dir) {
+            return false;
+        }
+        tracing::error!(
+            "another directory was mounted or moved to {} while PostgreSQL was running: stopping it without a checkpoint",
+            dir.display()
+        );
+        if let Err(error) = replaced::mark(&dir) {
+            tracing::error!(%error, "cannot mark the data directory as unusable: reinitialize this member");
+        }
+        true
+    });
+    matches!(
+        tokio::time::timeout(DIRECTORY_LIMIT, check).await,
+        Ok(Ok(true))
+    )
 }
 
 /// Reports the end of a primary's WAL once the shutdown checkpoint is written. The checkpoint at `before` is ignored:

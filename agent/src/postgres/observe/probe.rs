@@ -16,8 +16,8 @@ use crate::postgres::connect;
 use crate::postgres::connect::walsender;
 use crate::postgres::context::PgContext;
 use crate::postgres::context::monitor_connection::Loaded;
-use crate::postgres::pgdata::history;
 use crate::postgres::pgdata::{self, DurableState, FoundState, KeptTime};
+use crate::postgres::pgdata::{history, replaced};
 use garden_client::disk;
 use garden_client::postgres::ConnectError;
 use proto::core::seen::{
@@ -95,27 +95,36 @@ impl DiskFacts {
     /// Reads the data directory, with blocking I/O. The timeline history is known up to `newest`, and is read again
     /// only if the next timeline has a file. That test suffices, because a standby fetches the history files of all
     /// intermediate numbers.
-    fn read(dir: &Path, known: Option<i32>, newest: Option<Timeline>) -> Self {
+    fn read(dir: &Path, main_file: &Path, known: Option<i32>, newest: Option<Timeline>) -> Self {
         let with_history = newest
             .is_none_or(|newest| history::is_there(dir, Timeline(newest.0.saturating_add(1))));
         let alive = known.filter(|pid| pgdata::is_alive(*pid));
         let control = std::fs::metadata(dir.join("global/pg_control"));
-        Self {
-            data_dir: pgdata::look(dir),
+        let mut facts = Self {
+            data_dir: pgdata::look_with_config(dir, main_file),
             running: alive.or_else(|| pgdata::running_postmaster(dir)),
             starting: pgdata::is_starting(dir),
             signal_file: pgdata::has_signal_file(dir),
             state: pgdata::read_state(dir),
             control_modified: control.and_then(|meta| meta.modified()).ok(),
             history: with_history.then(|| history::newest(dir)),
+        };
+        // This is checked last, so that no fact from another directory is reported as the server's.
+        if facts.data_dir != DataDir::Empty && alive.is_some_and(|pid| replaced::is_under(pid, dir))
+        {
+            // The stop that follows writes the marker file again, and reports a failure.
+            let _ = replaced::mark(dir);
+            facts.data_dir = DataDir::Unfinished(replaced::text().into());
         }
+        facts
     }
 }
 
 /// Takes a sample.
 pub async fn sample(ctx: &PgContext, state: &mut ProbeState) -> LocalPostgres {
     let dir = ctx.data_dir();
-    let disk = state.look_at_disk(&dir).await;
+    let main_file = pgdata::main_file(&ctx.config().postgresql);
+    let disk = state.look_at_disk(&dir, &main_file).await;
     let process = state.process(disk.as_ref());
     let starting = disk.as_ref().is_some_and(|disk| disk.starting);
     let (sql, sql_at) = match process {
@@ -186,11 +195,11 @@ const NOTHING_KNOWN: DurableState = DurableState {
 impl ProbeState {
     /// Reads the data directory. Returns `None` while the disk does not respond. If an earlier read
     /// still hangs, no new read is started, so at most one thread blocks.
-    async fn look_at_disk(&mut self, dir: &Path) -> Option<DiskFacts> {
+    async fn look_at_disk(&mut self, dir: &Path, main_file: &Path) -> Option<DiskFacts> {
         let mut job = self
             .disk
             .take()
-            .unwrap_or_else(|| self.send_to_disk(dir.to_owned()));
+            .unwrap_or_else(|| self.send_to_disk(dir.to_owned(), main_file.to_owned()));
         match tokio::time::timeout(disk::DISK_LIMIT, &mut job).await {
             Ok(Ok(facts)) => {
                 if let Some(found) = &facts.history {
@@ -225,7 +234,7 @@ impl ProbeState {
         }
     }
 
-    fn send_to_disk(&self, dir: PathBuf) -> JoinHandle<DiskFacts> {
+    fn send_to_disk(&self, dir: PathBuf, main_file: PathBuf) -> JoinHandle<DiskFacts> {
         let now = clock::now();
         let fresh = self
             .history
@@ -236,7 +245,7 @@ impl ProbeState {
             found.max(h.timeline).unwrap_or(Timeline::FIRST)
         });
         let known = self.postmaster;
-        tokio::task::spawn_blocking(move || DiskFacts::read(&dir, known, newest))
+        tokio::task::spawn_blocking(move || DiskFacts::read(&dir, &main_file, known, newest))
     }
 
     /// The last known timeline, from SQL or else from the control file.
@@ -508,14 +517,24 @@ mod tests {
         let dir = temp.path().to_path_buf();
         std::fs::create_dir_all(dir.join("pg_wal")).expect("create");
         let (mut state, mut switches) = (ProbeState::default(), String::new());
+        let main_file = dir.join("postgresql.conf");
         for number in [2, 3] {
-            state.look_at_disk(&dir).await.expect("an answer");
-            let again = state.look_at_disk(&dir).await.expect("an answer");
+            state
+                .look_at_disk(&dir, &main_file)
+                .await
+                .expect("an answer");
+            let again = state
+                .look_at_disk(&dir, &main_file)
+                .await
+                .expect("an answer");
             assert!(again.history.is_none(), "pg_wal was listed without need");
             switches += &format!("{}\t0/{number}000000\twhy\n", number - 1);
             let file = dir.join("pg_wal").join(history::name(Timeline(number)));
             std::fs::write(file, &switches).expect("write");
-            state.look_at_disk(&dir).await.expect("an answer");
+            state
+                .look_at_disk(&dir, &main_file)
+                .await
+                .expect("an answer");
             let found = state.history.as_ref().and_then(|h| h.found.as_ref());
             assert_eq!(found.map(|(h, _)| h.timeline), Some(Timeline(number)));
         }

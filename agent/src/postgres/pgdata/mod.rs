@@ -7,12 +7,15 @@
 //! and a timeout.
 
 pub(crate) mod children;
+pub(crate) mod conf_line;
 pub mod controldata;
 mod files;
 pub mod history;
 pub(crate) mod last_record;
 pub(super) mod outside;
 mod postmaster;
+mod recovery_target;
+pub(crate) mod replaced;
 #[cfg(test)]
 pub(super) mod scratch;
 mod state;
@@ -37,6 +40,7 @@ pub use state::{
 use super::context::PgContext;
 use garden_client::disk::DISK_LIMIT;
 use garden_client::disk::on_disk;
+use garden_config::PostgresConfig;
 use nix::unistd::Uid;
 use nix::unistd::User;
 use nix::unistd::geteuid;
@@ -45,7 +49,7 @@ use serde_json::{Map, Value};
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The marker file of an unfinished clone, bootstrap or removal. It contains the name of the operation (S18).
 pub const UNFINISHED_FILE: &str = "garden.unfinished";
@@ -57,15 +61,18 @@ pub const REWINDING_FIFO: &str = "garden.rewinding";
 /// The cached dynamic configuration, by the name that Patroni gave it.
 pub const DYNAMIC_FILE: &str = "patroni.dynamic.json";
 
-/// Runs [`look`] in a worker thread. Returns `Unreadable` if the disk does not respond in time.
+/// Runs [`look_with_config`] in a worker thread. Returns `Unreadable` if the disk does not respond in time.
 pub async fn inspect(ctx: &PgContext) -> DataDir {
     let dir = ctx.data_dir();
-    on_disk(move || look(&dir)).await.unwrap_or_else(|| {
-        DataDir::Unreadable(format!(
-            "the disk did not respond within {}",
-            proto::time::human(DISK_LIMIT)
-        ))
-    })
+    let main_file = main_file(&ctx.config().postgresql);
+    on_disk(move || look_with_config(&dir, &main_file))
+        .await
+        .unwrap_or_else(|| {
+            DataDir::Unreadable(format!(
+                "the disk did not respond within {}",
+                proto::time::human(DISK_LIMIT)
+            ))
+        })
 }
 
 /// The state of a data directory, as the end of an error message about that directory.
@@ -76,6 +83,21 @@ pub(crate) fn describe(found: &DataDir) -> String {
         DataDir::Unreadable(why) => format!("it cannot be used ({why})"),
         DataDir::Unfinished(what) => format!("it is incomplete ({what})"),
         DataDir::Initialised => "it contains a database cluster".into(),
+    }
+}
+
+/// `<config_dir>/postgresql.conf`.
+pub fn main_file(pg: &PostgresConfig) -> PathBuf {
+    pg.config_dir.join(format!("{}.conf", pg.config_base_name))
+}
+
+/// Like [`look`], and also finds an operator's unfinished recovery in the configuration that begins with `main_file`.
+/// The agent's own recoveries have a marker file, which takes precedence. Does blocking I/O.
+pub fn look_with_config(dir: &Path, main_file: &Path) -> DataDir {
+    match look(dir) {
+        DataDir::Initialised => recovery_target::pending(dir, main_file)
+            .map_or(DataDir::Initialised, DataDir::Unfinished),
+        other => other,
     }
 }
 

@@ -1,6 +1,7 @@
 //! Finds the postmaster of a data directory, from `postmaster.pid` and `/proc`.
 
 use garden_client::disk::read_small;
+use garden_guardian::directory::DirectoryId;
 use garden_guardian::proc::Process;
 use std::ffi::OsStr;
 use std::fs;
@@ -92,28 +93,27 @@ fn is_postmaster(file: &PostmasterPid, dir: &Path) -> bool {
     if relative || !stat.is_alive() {
         return false;
     }
+    // A copy of a running server's directory has that server's `postmaster.pid`.
+    let proc_dir = PathBuf::from(format!("/proc/{}", file.pid));
+    if let (Ok(used), Ok(named)) = (DirectoryId::of(&proc_dir.join("cwd")), DirectoryId::of(dir))
+        && used != named
+    {
+        return false;
+    }
     let start = boot_time().map(|boot| boot.saturating_add_unsigned(stat.start / TICKS_PER_SECOND));
     if start.is_some_and(|start| start.abs_diff(file.start_time) <= START_TIME_SLACK) {
         return true;
     }
-    // The system time may have been changed since the start, so compare the executable and the working directory.
-    let proc_dir = PathBuf::from(format!("/proc/{}", file.pid));
+    // The system time may have been changed since the start, so check the executable.
     let program = fs::read_link(proc_dir.join("exe")).ok();
     let program = program
         .as_deref()
         .and_then(Path::file_name)
         .map(|n| n.to_string_lossy());
-    let is_postgres = program.is_some_and(|name| {
+    program.is_some_and(|name| {
         let name = name.trim_end_matches(" (deleted)");
         name == "postgres" || name == "postmaster"
-    });
-    if !is_postgres {
-        return false;
-    }
-    match (fs::read_link(proc_dir.join("cwd")), fs::canonicalize(dir)) {
-        (Ok(cwd), Ok(dir)) => cwd == dir,
-        _ => true,
-    }
+    })
 }
 
 /// Whether a process exists and is no zombie.

@@ -58,7 +58,7 @@ pub const ABOUT_RULES: &[(&str, &str)] = &[
     ),
     (
         "left-alone",
-        "Back up any data that you need. Then run `gardenctl reinit {scope} {member}`, which clones the member again",
+        "To give up this directory, back up any data that you need, and run `gardenctl reinit {scope} {member}`, which clones the member again",
     ),
     (
         "wait-copy",

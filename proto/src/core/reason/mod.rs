@@ -158,7 +158,7 @@ reasons! {
     Recopy { why: String } = "recopy", "the data directory was left unfinished ({why}): reinitializing";
     /// A clone or a rewind did not finish. A new clone waits for a running primary, for the local PostgreSQL to stop, or for the delay after a failed attempt.
     WaitRecopy { why: String } = "wait-recopy", "the data directory was left unfinished ({why}) and cannot be reinitialized yet: not starting PostgreSQL";
-    /// A rewind was interrupted, or files are missing, and the settings do not allow removing the data directory. An operator must decide.
+    /// A rewind or a recovery to a target is unfinished, files are missing, or the directory was replaced while in use. The settings do not allow removing it. An operator must decide.
     LeftAlone { why: String } = "left-alone", "PostgreSQL is not started, and its data directory is kept: {why}";
 
     // PostgreSQL is down.

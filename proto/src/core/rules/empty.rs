@@ -180,6 +180,11 @@ fn clone_from_cluster(cx: &mut Context, leader: &MemberName) -> Reason {
 /// reinitialized if the settings allow it, and only while another primary is running (guarantee
 /// S7).
 pub fn unfinished(cx: &mut Context, why: String) -> Reason {
+    if cx.alive() && cx.seen.postgres.data_dir.replaced() {
+        // Also in pause: the server's commits go to a directory that its next start would not find.
+        stop::abort(cx, StopReason::DataDirGone);
+        return Reason::DataUnreadable { why };
+    }
     if matches!(cx.lock, Lock::Mine(_)) {
         return release::begin(cx, None, Reason::ReleasedForData);
     }

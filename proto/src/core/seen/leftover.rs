@@ -18,6 +18,10 @@ pub enum LeftoverKind {
     Changed,
     /// There is neither a control file nor a marker file, so the agent did not leave the directory in this state.
     NoControlFile,
+    /// The directory was mounted or moved over one that was in use, and may have received some of its writes.
+    Replaced,
+    /// An operator's point-in-time recovery has not ended. There is no marker file.
+    Recovery,
 }
 
 impl LeftoverKind {
@@ -30,6 +34,9 @@ impl LeftoverKind {
             Self::Rewind => "rewind",
             Self::Changed => "changed after an interrupted",
             Self::NoControlFile => "no global/pg_control",
+            // Released versions read this as `Changed`, and so keep the directory, too.
+            Self::Replaced => "changed after an interrupted use",
+            Self::Recovery => "a recovery to a target",
         }
     }
 
@@ -56,8 +63,19 @@ impl Leftover {
 
 impl From<String> for Leftover {
     fn from(text: String) -> Self {
-        use LeftoverKind::{Bootstrap, Changed, NoControlFile, Overwrite, Partial, Rewind};
-        let mut kinds = [Bootstrap, Overwrite, Rewind, Changed, NoControlFile].into_iter();
+        use LeftoverKind::{
+            Bootstrap, Changed, NoControlFile, Overwrite, Partial, Recovery, Replaced, Rewind,
+        };
+        let mut kinds = [
+            Bootstrap,
+            Overwrite,
+            Rewind,
+            Replaced,
+            Changed,
+            NoControlFile,
+            Recovery,
+        ]
+        .into_iter();
         let kind = kinds
             .find(|kind| text.starts_with(kind.prefix()))
             .unwrap_or(Partial);

@@ -38,7 +38,11 @@ impl DataDir {
     pub fn abandoned(&self) -> bool {
         self.leftover().is_some_and(|kind| match kind {
             LeftoverKind::Bootstrap | LeftoverKind::Overwrite | LeftoverKind::Partial => true,
-            LeftoverKind::Rewind | LeftoverKind::Changed | LeftoverKind::NoControlFile => false,
+            LeftoverKind::Rewind
+            | LeftoverKind::Changed
+            | LeftoverKind::NoControlFile
+            | LeftoverKind::Replaced
+            | LeftoverKind::Recovery => false,
         })
     }
 
@@ -50,6 +54,11 @@ impl DataDir {
             Self::Unfinished(what) => !self.abandoned() || what.kind() == LeftoverKind::Overwrite,
             Self::Unknown | Self::Unreadable(_) | Self::Initialised => true,
         }
+    }
+
+    /// Whether the directory was mounted or moved over one that was in use.
+    pub fn replaced(&self) -> bool {
+        self.leftover() == Some(LeftoverKind::Replaced)
     }
 
     /// Whether a rewind was interrupted.

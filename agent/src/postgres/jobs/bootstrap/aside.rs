@@ -28,7 +28,8 @@ pub(super) async fn set_aside(job: &JobCx, dir: &Path) -> Result<(), JobError> {
 }
 
 fn move_aside(dir: &Path) -> io::Result<Option<PathBuf>> {
-    if pgdata::look(dir) == DataDir::Empty {
+    let found = pgdata::look(dir);
+    if found == DataDir::Empty || found.replaced() {
         return Ok(None);
     }
     // Write the "unfinished" marker file first, so that PostgreSQL is not started here even if the

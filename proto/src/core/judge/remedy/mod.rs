@@ -64,6 +64,11 @@ pub fn remedy(facts: &RejoinFacts<'_>, rejoin: &mut Rejoin) -> Remedy {
         settings, local, ..
     } = *facts;
     if let DataDir::Unfinished(what) = &local.data_dir {
+        if matches!(what.kind(), LeftoverKind::Replaced | LeftoverKind::Recovery) {
+            return Remedy::LeaveAlone {
+                why: what.to_string(),
+            };
+        }
         let trouble = Trouble::of(&local.data_dir);
         let why = match trouble {
             Trouble::Damaged if what.kind() == LeftoverKind::NoControlFile => {
