@@ -22,6 +22,8 @@ const BIN: &str = "/usr/lib/postgresql/15/bin";
 /// Longest wait for anything that must happen.
 pub const LIMIT: Duration = Duration::from_secs(20);
 
+const TEST_PATH: &str = "SET search_path = public";
+
 /// The time limit of jobs that have one.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -313,9 +315,16 @@ impl Node {
         }
     }
 
+    /// A session of the superuser that finds the test's tables, which the agent's own `search_path` hides.
+    pub async fn session(&self) -> Arc<tokio_postgres::Client> {
+        let client = connect::superuser(&self.ctx).await.expect("session");
+        client.batch_execute(TEST_PATH).await.expect("a setting");
+        client
+    }
+
     /// The first column of the first row as text.
     pub async fn query(&self, sql: &str) -> Option<String> {
-        let client = connect::superuser(&self.ctx).await.expect("session");
+        let client = self.session().await;
         // The agent limits its statements to a short time, but a test's statement may take longer on a busy machine.
         let patient = client.simple_query("SET statement_timeout = 0").await;
         patient.expect("a setting");
@@ -335,7 +344,10 @@ impl Node {
         loop {
             let client = connect::superuser(&self.ctx).await;
             let row = match client {
-                Ok(client) => client.simple_query(sql).await.ok(),
+                Ok(client) => client
+                    .simple_query(&format!("{TEST_PATH}; {sql}"))
+                    .await
+                    .ok(),
                 Err(_) => None,
             };
             let found = row.into_iter().flatten().find_map(|message| match message {

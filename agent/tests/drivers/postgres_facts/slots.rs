@@ -39,7 +39,7 @@ pub async fn check_slots(primary: &Node, state: &mut ProbeState) {
     );
     let client = connect::superuser(&primary.ctx).await.expect("connect");
     client
-        .batch_execute("CREATE TABLE t AS SELECT generate_series(1,1000)")
+        .batch_execute("CREATE TABLE public.t AS SELECT generate_series(1,1000)")
         .await
         .expect("write");
     let end = primary
@@ -133,7 +133,7 @@ pub async fn check_slot_copy(
     );
     assert_eq!(copied.confirmed_flush_lsn, files[0].confirmed);
     let client = connect::superuser(&primary.ctx).await.expect("connect");
-    let sql = "CREATE TABLE moved AS SELECT generate_series(1,1000)";
+    let sql = "CREATE TABLE public.moved AS SELECT generate_series(1,1000)";
     client.batch_execute(sql).await.expect("write");
     let end = primary
         .until(&mut ProbeState::default(), answer)

@@ -1,7 +1,6 @@
 //! A standby that is consistent and accepts no connection.
 
 use crate::postgres::{Node, TIMEOUT, as_postgres, clone_of, primary, sql_of};
-use garden_agent::postgres::connect;
 use proto::core::seen::{Job, JobEnd, StopMode, StopReason, Upstream};
 use std::time::Duration;
 
@@ -17,7 +16,7 @@ fn a_closed_standby_reports_the_end_of_its_wal_and_opens_with_an_upstream() {
             "pg_logical_emit_message(true, '', repeat('x', 3000000))",
             "pg_switch_wal()",
         ] {
-            let batch = connect::superuser(&a.ctx).await.expect("a session");
+            let batch = a.session().await;
             let steps = "SAVEPOINT s; INSERT INTO t VALUES (0);".repeat(100);
             batch
                 .batch_execute(&format!("BEGIN; {steps}"))

@@ -1,7 +1,7 @@
 //! The jobs of the PostgreSQL driver against PostgreSQL 15, with a guardian of its own for each member.
 
 use crate::postgres::{Node, TIMEOUT, as_postgres, clone_of, order, primary, sql_of};
-use garden_agent::postgres::connect::{self, lineage};
+use garden_agent::postgres::connect::lineage;
 use garden_agent::postgres::pgdata::{self, DurableState, FoundState};
 use proto::core::judge::remedy::divergence::{self, Divergence};
 use proto::core::seen::{
@@ -301,7 +301,7 @@ fn a_diverged_standby_acknowledges_what_it_does_not_have() {
         let beyond =
             |pg: &LocalPostgres| matches!(divergence::check(pg, &lineage), Divergence::Need { .. });
         a.sample(beyond).await;
-        let client = connect::superuser(&b.ctx).await.expect("session");
+        let client = b.session().await;
         let commit = tokio::spawn(async move {
             client
                 .simple_query("INSERT INTO only_here VALUES (1)")

@@ -2,7 +2,7 @@
 
 use crate::postgres::{Node, TIMEOUT, as_postgres, clone_of, primary, sql_of};
 use garden_agent::clock;
-use garden_agent::postgres::{PgEvent, connect};
+use garden_agent::postgres::PgEvent;
 use proto::core::seen::{
     Failure, Job, JobEnd, Process, StopMode, StopReason, StoredGrant, Task, TaskResult, Upstream,
 };
@@ -168,7 +168,7 @@ fn an_idle_primary_is_rarely_queried_until_it_becomes_active() {
             "{postgresql: {parameters: {autovacuum: 'off'}}}",
         )
         .await;
-        let client = connect::superuser(&a.ctx).await.expect("a session");
+        let client = a.session().await;
         client
             .batch_execute("SET statement_timeout = 0")
             .await

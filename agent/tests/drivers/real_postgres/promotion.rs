@@ -137,7 +137,7 @@ fn a_standby_that_refuses_our_logins_can_still_be_promoted() {
         let alone = connect::superuser(&b.ctx)
             .await
             .expect("the monitoring session");
-        let alone = alone.simple_query("SET synchronous_commit = on; CREATE TABLE u()");
+        let alone = alone.simple_query("SET synchronous_commit = on; CREATE TABLE public.u()");
         let waits = tokio::time::timeout(std::time::Duration::from_secs(1), alone).await;
         assert!(
             waits.is_err(),

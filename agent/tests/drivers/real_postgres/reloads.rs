@@ -1,7 +1,6 @@
 //! How many logins a reload needs, and what it guarantees.
 
 use crate::postgres::{Node, as_postgres, clone_of, order, primary, sql_of};
-use garden_agent::postgres::connect;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use proto::core::decision::WantedConf;
@@ -139,7 +138,7 @@ fn commits_begin_to_wait_during_a_spread_checkpoint() {
             _ => "SELECT pg_backup_start('test', false)",
         };
         let background = async |node: &Node, sql: &str| {
-            let client = connect::superuser(&node.ctx).await.expect("a session");
+            let client = node.session().await;
             let sql = format!("SET statement_timeout = 0; {sql}");
             tokio::spawn(async move { client.batch_execute(&sql).await });
         };
@@ -215,7 +214,7 @@ fn a_late_checkpointer_loads_empty_names_although_an_included_file_is_broken() {
         tokio::time::sleep(Duration::from_secs(5)).await;
         kill(checkpointer, Signal::SIGCONT).expect("continue");
         assert_eq!(a.task(Task::Configure).await, TaskResult::Done);
-        let client = connect::superuser(&a.ctx).await.expect("a session");
+        let client = a.session().await;
         let settings = "SET statement_timeout = 0; SET synchronous_commit = on";
         client.batch_execute(settings).await.expect("set");
         let commit = client.batch_execute("CREATE TABLE t ()");
@@ -231,7 +230,7 @@ fn commits_that_still_wait_with_empty_names_are_reported() {
         a.driver.configure(with_names("absent", true));
         assert_eq!(a.task(Task::Configure).await, TaskResult::Done);
         a.sample(is_proved).await;
-        let client = connect::superuser(&a.ctx).await.expect("a session");
+        let client = a.session().await;
         let settings = "SET statement_timeout = 0; SET synchronous_commit = on";
         client.batch_execute(settings).await.expect("set");
         let commit = tokio::spawn(async move { client.batch_execute("CREATE TABLE t ()").await });
