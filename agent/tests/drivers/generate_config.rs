@@ -11,17 +11,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
-
-fn bin_dir() -> PathBuf {
-    if let Some(dir) = std::env::var_os("GARDEN_PG_BIN") {
-        return dir.into();
-    }
-    let installed = fs::read_dir("/usr/lib/postgresql").expect("PostgreSQL is installed");
-    let mut dirs: Vec<PathBuf> = installed.flatten().map(|e| e.path().join("bin")).collect();
-    dirs.retain(|dir| dir.join("postgres").exists());
-    dirs.sort();
-    dirs.pop().expect("PostgreSQL is installed")
-}
+use support::programs::{initdb, postgres_dir, postgres_program};
 
 /// A server that is stopped when the test ends.
 struct Server {
@@ -36,13 +26,7 @@ impl Server {
         let scratch = tempfile::tempdir().expect("a directory");
         let dir = scratch.path().to_owned();
         let data = dir.join("data");
-        let initdb = Command::new(bin_dir().join("initdb"))
-            .args(["-A", "trust", "-U", "boss", "-D"])
-            .arg(&data)
-            .stdout(Stdio::null())
-            .status()
-            .expect("initdb");
-        assert!(initdb.success());
+        initdb(&data, &["-A", "trust", "-U", "boss"]);
         let free = TcpListener::bind("127.0.0.1:0")
             .and_then(|l| l.local_addr())
             .expect("a port");
@@ -56,7 +40,7 @@ impl Server {
         let file = data.join("postgresql.conf");
         let before = fs::read_to_string(&file).expect("postgresql.conf");
         fs::write(&file, before + &settings).expect("postgresql.conf");
-        let process = Command::new(bin_dir().join("postgres"))
+        let process = Command::new(postgres_program("postgres"))
             .arg("-D")
             .arg(&data)
             .stderr(Stdio::null())
@@ -77,14 +61,14 @@ impl Server {
     }
 
     fn is_ready(&self) -> bool {
-        Command::new(bin_dir().join("pg_isready"))
+        Command::new(postgres_program("pg_isready"))
             .args(["-q", "-h", "127.0.0.1", "-p", &self.port.to_string()])
             .status()
             .is_ok_and(|status| status.success())
     }
 
     fn sql(&self, text: &str) {
-        let status = Command::new(bin_dir().join("psql"))
+        let status = Command::new(postgres_program("psql"))
             .args([
                 "-q",
                 "-h",
@@ -143,7 +127,7 @@ fn a_configuration_is_generated_from_a_running_server() {
     let pg = &config.postgresql;
     assert_eq!(config.scope, "demo");
     assert_eq!(pg.data_dir, server.dir.join("data"));
-    assert_eq!(pg.bin_dir, Some(bin_dir()));
+    assert_eq!(pg.bin_dir, Some(postgres_dir().into()));
     assert_eq!(
         (pg.listen_hosts.as_slice(), pg.port),
         (["127.0.0.1".into()].as_slice(), server.port)

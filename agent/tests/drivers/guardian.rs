@@ -12,9 +12,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
+use support::programs::{initdb, postgres_program};
 use tokio::sync::mpsc;
-
-const BIN: &str = "/usr/lib/postgresql/15/bin";
 
 /// The longest wait for anything that must happen.
 pub const LIMIT: Duration = Duration::from_secs(20);
@@ -40,7 +39,7 @@ fn options(dir: &Path) -> AttachOptions {
 }
 
 fn run(program: &str, args: &[&str]) {
-    let output = Command::new(format!("{BIN}/{program}"))
+    let output = Command::new(postgres_program(program))
         .args(args)
         .output()
         .expect(program);
@@ -70,18 +69,7 @@ impl Cluster {
     pub fn new(name: &str, port: u16) -> Self {
         let scratch = tempfile::tempdir().expect("a directory");
         let dir = scratch.path().join(name);
-        run(
-            "initdb",
-            &[
-                "-N",
-                "-A",
-                "trust",
-                "-U",
-                "postgres",
-                "-D",
-                dir.to_str().expect("text"),
-            ],
-        );
+        initdb(&dir, &["-A", "trust", "-U", "postgres"]);
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
@@ -147,7 +135,7 @@ impl Cluster {
     /// Like `start`, but returns errors. With `bounded`, the guardian refuses the start if the lease deadline has
     /// passed.
     pub fn try_start(&self, agent: &Agent, bounded: bool) -> Result<i32, GuardianError> {
-        let mut command = vec![OsString::from(format!("{BIN}/postgres"))];
+        let mut command = vec![OsString::from(postgres_program("postgres"))];
         command.extend(self.settings().into_iter().map(OsString::from));
         let env = vec![(OsString::from("PATH"), OsString::from("/usr/bin:/bin"))];
         let log = self.dir.with_extension("log");

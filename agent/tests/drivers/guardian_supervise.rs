@@ -26,12 +26,13 @@ postgresql:
   listen: "127.0.0.1:27052"
   connect_address: "127.0.0.1:27052"
   data_dir: {}/data
-  bin_dir: /usr/lib/postgresql/15/bin
+  bin_dir: {}
   authentication:
     superuser: {{username: postgres, password: x}}
     replication: {{username: replicator, password: x}}
 "#,
-            dir.display()
+            dir.display(),
+            support::programs::postgres_dir()
         );
         std::fs::write(dir.join("a.yml"), text).expect("configuration");
         Self(scratch)

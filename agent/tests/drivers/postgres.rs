@@ -1,4 +1,4 @@
-//! Test members without etcd. Each has the agent's PostgreSQL driver, a guardian and a PostgreSQL 15, run as
+//! Test members without etcd. Each has the agent's PostgreSQL driver, a guardian and a PostgreSQL server, run as
 //! `postgres`.
 
 use garden_agent::guardian::{AttachOptions, GuardianClient};
@@ -16,8 +16,6 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
-
-const BIN: &str = "/usr/lib/postgresql/15/bin";
 
 /// Longest wait for anything that must happen.
 pub const LIMIT: Duration = Duration::from_secs(20);
@@ -402,6 +400,7 @@ pub fn sql_of(pg: &LocalPostgres) -> Option<&SqlSample> {
 
 fn configuration(name: &str, root: &Path, port: u16, extra: &str) -> String {
     let root = root.display();
+    let bin = support::programs::postgres_dir();
     let mut doc: Value = garden_config::yaml::from_str(&format!(
         "
 scope: batman
@@ -415,7 +414,7 @@ postgresql:
   listen: 127.0.0.1:{port}
   connect_address: 127.0.0.1:{port}
   data_dir: {root}/data
-  bin_dir: {BIN}
+  bin_dir: {bin}
   pgpass: {root}/pgpass
   use_unix_socket: true
   use_pg_rewind: true

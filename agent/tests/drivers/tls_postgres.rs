@@ -8,14 +8,10 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
+use support::programs::{initdb, postgres_program};
 
 const LIMIT: Duration = Duration::from_secs(20);
 const PORT: u16 = 25_210;
-
-fn program(name: &str) -> PathBuf {
-    let bin = std::env::var_os("GARDEN_PG_BIN");
-    PathBuf::from(bin.unwrap_or_else(|| "/usr/lib/postgresql/15/bin".into())).join(name)
-}
 
 /// A server that accepts everybody without a password, but only with TLS.
 struct Server {
@@ -28,10 +24,7 @@ impl Server {
             data: pki.dir.join("data"),
         };
         let data = text(&server.data).to_owned();
-        run(
-            "initdb",
-            &["-D", &data, "-U", "postgres", "-A", "trust", "-N"],
-        );
+        initdb(&server.data, &["-U", "postgres", "-A", "trust"]);
         std::fs::write(
             server.data.join("pg_hba.conf"),
             "hostssl all all 127.0.0.1/32 trust\n",
@@ -61,7 +54,7 @@ impl Drop for Server {
 }
 
 fn run(name: &str, args: &[&str]) {
-    let mut command = Command::new(program(name));
+    let mut command = Command::new(postgres_program(name));
     command
         .args(args)
         .stdin(Stdio::null())
@@ -73,7 +66,7 @@ fn run(name: &str, args: &[&str]) {
 }
 
 fn libpq(conninfo: &str) -> bool {
-    let mut command = Command::new(program("psql"));
+    let mut command = Command::new(postgres_program("psql"));
     command
         .args(["-Xc", "SELECT 1", conninfo])
         .env("HOME", "/nowhere");

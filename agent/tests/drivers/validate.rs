@@ -32,16 +32,9 @@ pub fn directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/validate")
 }
 
-fn postgres() -> PathBuf {
-    std::env::var_os("GARDEN_PG_BIN").map_or_else(
-        || PathBuf::from("/usr/lib/postgresql/15/bin"),
-        PathBuf::from,
-    )
-}
-
 /// Runs a program on a file of `dir`, without any `PATRONI_*` variable.
 pub fn run(program: &Path, dir: &Path, file: &str, switches: &[&str]) -> Verdict {
-    let path = format!("{}:/usr/bin:/bin", postgres().display());
+    let path = format!("{}:/usr/bin:/bin", support::programs::postgres_dir());
     let output = Command::new(program)
         .arg("--validate-config")
         .args(switches)

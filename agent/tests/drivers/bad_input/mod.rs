@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 use support::etcd;
+use support::programs::postgres_dir;
 
 /// An agent that still runs after this time has accepted a configuration that it should have refused.
 const LIMIT: Duration = Duration::from_secs(20);
@@ -31,7 +32,7 @@ postgresql:
   listen: 127.0.0.1:POSTGRES
   connect_address: 127.0.0.1:POSTGRES
   data_dir: DATA
-  bin_dir: /usr/lib/postgresql/15/bin
+  bin_dir: PROGRAMS
   pgpass: PGPASS
   authentication:
     superuser: {username: postgres, password: secret-one}
@@ -55,7 +56,8 @@ impl Case {
             .replace("POSTGRES", &etcd::free_port().to_string())
             .replace("ETCD", etcd_url.trim_start_matches("http://"))
             .replace("PGPASS", &dir.join("pgpass").display().to_string())
-            .replace("DATA", &dir.join("data").display().to_string());
+            .replace("DATA", &dir.join("data").display().to_string())
+            .replace("PROGRAMS", &postgres_dir());
         Self {
             dir,
             text,
@@ -223,7 +225,7 @@ fn root_is_refused_and_nothing_is_written() {
 #[test]
 fn missing_programs_are_named_with_their_directory() {
     Case::new("programs", NOWHERE)
-        .with("/usr/lib/postgresql/15/bin", "/nonexistent/bin")
+        .with(&postgres_dir(), "/nonexistent/bin")
         .is_refused(&["bin_dir", "/nonexistent/bin"]);
 }
 

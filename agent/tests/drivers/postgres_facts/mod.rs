@@ -11,7 +11,7 @@ use garden_agent::postgres::pgdata::controldata;
 use garden_client::postgres;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use node::{Node, PRIMARY, answer, bin_dir, initdb, started_primary};
+use node::{Node, PRIMARY, answer, initdb, started_primary};
 use proto::core::seen::{ControlState, DataDir, Process, Sql, Upstream};
 use proto::wal::{Lsn, Timeline};
 use serde_json::json;
@@ -22,6 +22,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
+use support::programs::postgres_program;
 
 #[tokio::test]
 async fn the_state_of_a_primary_and_its_standby_is_found() {
@@ -116,7 +117,7 @@ async fn base_backup(standby: &Node, upstream: &Upstream) {
             & 0o777,
         0o600
     );
-    let output = Command::new(bin_dir().join("pg_basebackup"))
+    let output = Command::new(postgres_program("pg_basebackup"))
         .args([
             "-X",
             "stream",

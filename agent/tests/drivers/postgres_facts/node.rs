@@ -14,19 +14,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use support::programs;
 use tokio::sync::watch;
-
-/// The directory of PostgreSQL's programs, of the oldest installed version.
-pub fn bin_dir() -> PathBuf {
-    if let Some(dir) = std::env::var_os("GARDEN_PG_BIN") {
-        return dir.into();
-    }
-    let installed = fs::read_dir("/usr/lib/postgresql").expect("PostgreSQL is installed");
-    let mut dirs: Vec<PathBuf> = installed.flatten().map(|e| e.path().join("bin")).collect();
-    dirs.retain(|dir| dir.join("postgres").exists());
-    dirs.sort();
-    dirs.into_iter().next().expect("PostgreSQL is installed")
-}
 
 /// A server with a directory of its own. Both are removed at the end of the test.
 pub struct Node {
@@ -148,16 +137,10 @@ impl Drop for Node {
 pub fn initdb(node: &Node) {
     let password = node.dir.join("pw");
     fs::write(&password, "s:ecr\\et").expect("write");
-    let output = Command::new(bin_dir().join("initdb"))
-        .args(["--username=super", "--auth=scram-sha-256", "--no-sync"])
-        .arg(format!("--pwfile={}", password.display()))
-        .arg(format!("--pgdata={}", node.data().display()))
-        .output()
-        .expect("run initdb");
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
+    let pwfile = format!("--pwfile={}", password.display());
+    programs::initdb(
+        &node.data(),
+        &["--username=super", "--auth=scram-sha-256", &pwfile],
     );
 }
 
@@ -206,7 +189,7 @@ fn agent_config(name: &str, port: u16, dir: &Path) -> AgentConfig {
             "listen": format!("127.0.0.1:{port}"),
             "connect_address": format!("127.0.0.1:{port}"),
             "data_dir": format!("{at}/data"),
-            "bin_dir": bin_dir(),
+            "bin_dir": programs::postgres_dir(),
             "pgpass": format!("{at}/pgpass"),
             "use_unix_socket": true,
             "authentication": {

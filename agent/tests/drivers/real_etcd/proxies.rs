@@ -27,14 +27,16 @@ struct Proxy {
 impl Proxy {
     fn start(server: &str) -> Self {
         let address = format!("127.0.0.1:{}", free_port());
-        let program = std::env::var("GARDEN_ETCD_BIN").unwrap_or_else(|_| String::from("etcd"));
-        let child = Command::new(program)
+        let child = Command::new(support::programs::etcd_program())
             .args([
                 "grpc-proxy",
                 "start",
                 "--endpoints",
                 server,
                 "--listen-addr",
+                &address,
+                // The proxy of etcd 3.6 connects to this address, and exits if that fails.
+                "--advertise-client-url",
                 &address,
             ])
             .stdin(Stdio::null())

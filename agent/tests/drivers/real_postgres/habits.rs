@@ -10,6 +10,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
+use support::programs::postgres_dir;
 
 /// The temporary directory of the test member with this name.
 fn root_of(name: &str) -> PathBuf {
@@ -19,8 +20,9 @@ fn root_of(name: &str) -> PathBuf {
 /// A command that runs this text in the directory of a member. `$0` is its first argument.
 fn shell(name: &str, text: &str) -> String {
     let root = root_of(name);
+    let bin = postgres_dir();
     format!(
-        "/bin/sh -ec 'PATH=/usr/lib/postgresql/15/bin:$PATH; cd {}; {text}'",
+        "/bin/sh -ec 'PATH={bin}:$PATH; cd {}; {text}'",
         root.display()
     )
 }
@@ -186,7 +188,8 @@ fn a_rewind_may_use_the_restore_command_of_a_file_that_the_owner_includes() {
         let extra = json!({"postgresql": {"custom_conf": own, "bin_name": {"pg_rewind": wrapper}}});
         let mut a = Node::new("a", 23850, &extra.to_string());
         fs::write(&own, "restore_command = 'false'\n").expect("written");
-        let text = "#!/bin/sh\necho \"$@\" >>$0.called\nexec /usr/lib/postgresql/15/bin/pg_rewind \"$@\"\n";
+        let bin = postgres_dir();
+        let text = format!("#!/bin/sh\necho \"$@\" >>$0.called\nexec {bin}/pg_rewind \"$@\"\n");
         fs::write(&wrapper, text).expect("written");
         fs::set_permissions(&wrapper, PermissionsExt::from_mode(0o755)).expect("set");
         a.make_cluster().await;

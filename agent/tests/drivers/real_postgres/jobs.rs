@@ -1,4 +1,4 @@
-//! The jobs of the PostgreSQL driver against PostgreSQL 15, with a guardian of its own for each member.
+//! The jobs of the PostgreSQL driver against a real server, with a guardian of its own for each member.
 
 use crate::postgres::{Node, TIMEOUT, as_postgres, clone_of, order, primary, sql_of};
 use garden_agent::postgres::connect::lineage;

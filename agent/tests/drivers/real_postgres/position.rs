@@ -1,4 +1,4 @@
-//! The WAL position of a standby after a crash, and the sampling of an idle primary, with PostgreSQL 15.
+//! The WAL position of a standby after a crash, and the sampling of an idle primary.
 
 use crate::postgres::{Node, TIMEOUT, as_postgres, clone_of, primary, sql_of};
 use garden_agent::clock;

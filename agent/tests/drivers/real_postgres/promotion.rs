@@ -5,8 +5,9 @@ use garden_agent::postgres::{PgEvent, connect};
 use proto::core::seen::{Job, JobEnd, Phase, StopMode, StopReason, Task, TaskResult, Upstream};
 use proto::ids::Epoch;
 use proto::wal::Timeline;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
+use support::programs::postgres_program;
 
 fn promote(above: u32) -> Job {
     Job::Promote {
@@ -146,12 +147,6 @@ fn a_standby_that_refuses_our_logins_can_still_be_promoted() {
     });
 }
 
-fn bin(name: &str) -> PathBuf {
-    let dir = std::env::var_os("GARDEN_POSTGRES")
-        .map_or("/usr/lib/postgresql/15/bin".into(), PathBuf::from);
-    dir.join(name)
-}
-
 fn run(mut command: Command) -> String {
     let output = command.output().expect("it runs");
     let errors = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -161,7 +156,7 @@ fn run(mut command: Command) -> String {
 
 /// Makes a base backup with `pg_basebackup`.
 fn copy_of(node: &Node, to: &Path) {
-    let mut backup = Command::new(bin("pg_basebackup"));
+    let mut backup = Command::new(postgres_program("pg_basebackup"));
     backup.args(["-c", "fast", "--no-sync", "-X", "stream", "-D"]);
     backup.arg(to).arg("-d");
     backup.arg(format!(
@@ -184,7 +179,7 @@ fn asked(dir: &Path, port: u16, sql: &str) -> String {
     let rules = dir.join("pg_hba.conf");
     std::fs::write(&rules, "local all all trust\n").expect("write");
     let ctl = |what: &str| {
-        let mut ctl = Command::new(bin("pg_ctl"));
+        let mut ctl = Command::new(postgres_program("pg_ctl"));
         ctl.arg("-D").arg(dir).args(["-w", "-t", "60", "-l"]);
         ctl.arg(dir.join("by-hand.log")).arg(what);
         ctl.stdout(std::process::Stdio::null());
@@ -200,7 +195,7 @@ fn asked(dir: &Path, port: u16, sql: &str) -> String {
     let log = std::fs::read_to_string(dir.join("by-hand.log")).unwrap_or_default();
     assert!(started.success(), "{log}");
     let ask = || {
-        let mut psql = Command::new(bin("psql"));
+        let mut psql = Command::new(postgres_program("psql"));
         psql.args(["-XAtq", "-U", "postgres", "-d", "postgres", "-p"]);
         psql.arg(port.to_string()).arg("-h").arg(socket);
         psql.env("PGOPTIONS", "-c statement_timeout=20s");

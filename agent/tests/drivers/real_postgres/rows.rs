@@ -1,5 +1,5 @@
 //! Behaviour that we have in common with Patroni (`docs/internals/ha-behaviour.md`), as far as one driver and a
-//! real PostgreSQL 15 can show it: copies, custom bootstraps, the archive before a rewind, and stops with a time limit.
+//! real PostgreSQL can show it: copies, custom bootstraps, the archive before a rewind, and stops with a time limit.
 
 use crate::postgres::{
     Node, TIMEOUT, as_postgres, as_postgres_on_a_mount, clone_of, primary, sql_of,
@@ -15,6 +15,7 @@ use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use support::programs::{postgres_dir, postgres_program};
 
 fn stop(mode: StopMode) -> Job {
     Job::Stop {
@@ -86,9 +87,12 @@ fn a_mount_point_is_marked_inside_while_a_script_fills_it() {
         let mut b = Node::new("b", 23605, &settings);
         script(
             &path,
-            "for word; do case $word in --connstring=*) source=${word#*=} ;; --datadir=*) dir=${word#*=} ;; esac; done\n\
-             /usr/lib/postgresql/15/bin/pg_basebackup -D \"$dir\" -d \"$source\" -c fast || exit\n\
-             for _ in $(seq 100); do [ -e \"$dir/garden.unfinished\" ] && exit 0; sleep 0.1; done; exit 1",
+            &format!(
+                "for word; do case $word in --connstring=*) source=${{word#*=}} ;; --datadir=*) dir=${{word#*=}} ;; esac; done\n\
+                 {bin}/pg_basebackup -D \"$dir\" -d \"$source\" -c fast || exit\n\
+                 for _ in $(seq 100); do [ -e \"$dir/garden.unfinished\" ] && exit 0; sleep 0.1; done; exit 1",
+                bin = postgres_dir()
+            ),
         );
         assert_eq!(b.job(clone_of(&a)).await, JobEnd::Done);
     });
@@ -116,8 +120,9 @@ fn replica_methods_are_tried_in_order_with_their_parameters() {
             &format!(
                 "echo \"$@\" >{0}/args\nfor word; do case $word in \
                      --connstring=*) source=${{word#*=}} ;; --datadir=*) dir=${{word#*=}} ;; esac; done\n\
-                     exec /usr/lib/postgresql/15/bin/pg_basebackup -D \"$dir\" -d \"$source\" -c fast",
-                root.display()
+                     exec {bin}/pg_basebackup -D \"$dir\" -d \"$source\" -c fast",
+                root.display(),
+                bin = postgres_dir()
             ),
         );
         assert_eq!(b.job(clone_of(&a)).await, JobEnd::Done);
@@ -176,11 +181,12 @@ fn keep_data_keeps_the_old_data_and_no_leader_works_without_a_leader() {
             &root.join("alone.sh"),
             &format!(
                 "echo \"$@\" >{0}/args\nPGPASSWORD=rep exec \
-                     /usr/lib/postgresql/15/bin/pg_basebackup -D {1} \
+                     {bin}/pg_basebackup -D {1} \
                      -d 'host=127.0.0.1 port={2} user=replicator' -c fast",
                 root.display(),
                 data.display(),
-                a.port
+                a.port,
+                bin = postgres_dir()
             ),
         );
         let alone = Job::Clone {
@@ -285,7 +291,7 @@ fn a_custom_bootstrap_recovers_to_a_named_point() {
         let mut a = Node::new("a", 23640, &extra);
         std::fs::create_dir(&archive).expect("create");
         a.make_cluster().await;
-        let taken = std::process::Command::new("/usr/lib/postgresql/15/bin/pg_basebackup")
+        let taken = std::process::Command::new(postgres_program("pg_basebackup"))
             .args([
                 "-d",
                 &format!("host=127.0.0.1 port={} user=replicator", a.port),

@@ -10,6 +10,7 @@ use proto::ids::{Epoch, SystemId};
 use proto::wal::Timeline;
 use std::path::Path;
 use std::time::{Duration, Instant};
+use support::programs::postgres_dir;
 
 fn stop(mode: StopMode) -> Job {
     Job::Stop {
@@ -96,8 +97,9 @@ fn a_bootstrap_script_may_start_and_stop_postgresql() {
         let root = std::env::temp_dir().join(format!("garden-jobs-{}-a", std::process::id()));
         let at = root.display();
         let mut a = Node::new("a", 23140, &extra.replace("ROOT", &at.to_string()));
+        let bin = postgres_dir();
         let script = format!(
-            "set -e; bin=/usr/lib/postgresql/15/bin; data={at}/data\n\
+            "set -e; bin={bin}; data={at}/data\n\
              $bin/initdb -D $data -U postgres -A trust --no-sync >/dev/null\n\
              $bin/pg_ctl -D $data -w -l {at}/own.log -o '-p 23141 -c listen_addresses= -k {at} -c max_connections=150' start\n\
              $bin/psql -h {at} -p 23141 -U postgres -c 'CREATE TABLE t AS SELECT 1 AS n'\n\
@@ -120,10 +122,11 @@ fn a_replica_method_has_the_data_directory_to_itself() {
             "postgresql: {{create_replica_methods: [own], own: {{command: '/bin/sh {at}/copy.sh'}}}}"
         );
         let mut b = Node::new("b", 23147, &extra);
+        let bin = postgres_dir();
         let script = format!(
             "set -e; data={at}/data; mkdir -p $data; touch $data/PG_VERSION; sleep 0.3\n\
              test -e $data.garden/garden.unfinished; rm $data/PG_VERSION; rmdir $data\n\
-             /usr/lib/postgresql/15/bin/pg_basebackup -D $data -c fast --no-sync -d \"${{4#--connstring=}}\"\n"
+             {bin}/pg_basebackup -D $data -c fast --no-sync -d \"${{4#--connstring=}}\"\n"
         );
         std::fs::write(root.join("copy.sh"), script).expect("write");
         assert_eq!(b.job(clone_of(&a)).await, JobEnd::Done);
@@ -137,9 +140,10 @@ fn a_replica_method_has_the_data_directory_to_itself() {
 fn a_bootstrap_that_does_not_let_the_superuser_in_fails_and_names_the_role() {
     as_postgres(async {
         let extra = "{bootstrap: {method: other, other: {no_params: true, command: \
-                '/usr/lib/postgresql/15/bin/initdb -D DATA -U somebody -A trust --no-sync'}}}";
+                'PROGRAMS/initdb -D DATA -U somebody -A trust --no-sync'}}}";
         let root = std::env::temp_dir().join(format!("garden-jobs-{}-a", std::process::id()));
         let data = root.join("data").display().to_string();
+        let extra = extra.replace("PROGRAMS", &postgres_dir());
         let mut a = Node::new("a", 23142, &extra.replace("DATA", &data));
         let end = a.job(Job::Bootstrap).await;
         assert!(

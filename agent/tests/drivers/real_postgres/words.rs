@@ -1,5 +1,4 @@
-//! Checks that a real PostgreSQL interprets the agent's standby names, settings, slots and TLS options as intended. Set
-//! `GARDEN_POSTGRES` to the `bin` directory of another version to test that version.
+//! Checks that a real PostgreSQL interprets the agent's standby names, settings, slots and TLS options as intended.
 
 use crate::postgres::{Node, as_postgres, primary};
 use garden_agent::postgres::conf::guc;
@@ -11,12 +10,6 @@ use proto::ids::MemberName;
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Child, Command, Stdio};
-
-/// The line `bin_dir` for the section `postgresql`.
-fn programs() -> String {
-    let dir = std::env::var("GARDEN_POSTGRES").ok();
-    dir.map_or_else(String::new, |dir| format!("bin_dir: {dir}"))
-}
 
 /// `pg_receivewal`, which confirms the WAL that it has flushed, like a standby.
 fn receiver(name: &str, node: &Node) -> Child {
@@ -36,7 +29,7 @@ fn receiver(name: &str, node: &Node) -> Child {
 #[test]
 fn a_server_recognises_a_synchronous_standby_by_its_name() {
     as_postgres(async {
-        let node = primary("named", 24071, &format!("postgresql: {{{}}}", programs())).await;
+        let node = primary("named", 24071, "").await;
         let version = node.ctx.major_version().await.expect("a version");
         let long = format!("{}ß{}", "x".repeat(40), "y".repeat(40));
         for name in ["münchen-2", "a\"b", long.as_str()] {
@@ -60,7 +53,7 @@ fn a_server_recognises_a_synchronous_standby_by_its_name() {
 #[test]
 fn a_bad_value_is_found_in_every_language_of_the_server() {
     as_postgres(async {
-        let node = Node::new("judged", 24072, &format!("postgresql: {{{}}}", programs()));
+        let node = Node::new("judged", 24072, "");
         let long = "x".repeat(200_000);
         for (name, value) in [
             ("log_error_verbosity", "verbose"),
@@ -91,7 +84,7 @@ fn a_bad_value_is_found_in_every_language_of_the_server() {
 #[test]
 fn thousands_of_slots_that_do_not_fit_make_one_log_line() {
     as_postgres(async {
-        let node = primary("slots", 24073, &format!("postgresql: {{{}}}", programs())).await;
+        let node = primary("slots", 24073, "").await;
         let plan = SlotPlan {
             create_physical: (0..2000).map(|n| format!("slot_{n:04}")).collect(),
             ..SlotPlan::default()
@@ -124,12 +117,10 @@ fn a_session_can_begin_with_tls() {
         let config = |negotiation: &str| {
             format!(
                 "postgresql:
-  {}
   use_unix_socket: false
   parameters: {{ssl: 'on', ssl_cert_file: '{}', ssl_key_file: '{}'}}
   authentication: {{superuser: {{sslmode: require, sslnegotiation: {negotiation}}}}}
 ",
-                programs(),
                 cert.display(),
                 key.display()
             )

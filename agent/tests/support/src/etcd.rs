@@ -1,5 +1,4 @@
 //! Real etcd servers on 127.0.0.1, which a test can suspend, kill and restart. They exit with the test.
-//! `GARDEN_ETCD_BIN` overrides the `etcd` in `PATH`.
 
 use garden_agent::lease::EtcdEvent;
 use garden_client::etcd::EtcdClient;
@@ -51,9 +50,8 @@ pub struct Server {
 
 impl Server {
     fn spawn(&mut self) {
-        let binary = std::env::var("GARDEN_ETCD_BIN").unwrap_or_else(|_| String::from("etcd"));
         let log = std::fs::File::create(self.data_dir.with_extension("log")).expect("create a log");
-        let mut command = Command::new(binary);
+        let mut command = Command::new(crate::programs::etcd_program());
         command
             .args(&self.args)
             .stdin(Stdio::null())

@@ -4,4 +4,5 @@
 pub mod clock;
 pub mod etcd;
 pub mod keeper;
+pub mod programs;
 pub mod rest;

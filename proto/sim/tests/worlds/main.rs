@@ -33,11 +33,12 @@ fn programs() -> (Vec<PathBuf>, Vec<PathBuf>) {
     let mut postgres: Vec<PathBuf> = listed().filter(|path| path.is_dir()).collect();
     let mut etcd: Vec<PathBuf> = listed().filter(|path| !path.is_dir()).collect();
     if postgres.is_empty() {
-        let installed = PathBuf::from("/usr/lib/postgresql/15/bin");
-        postgres.push(chosen("GARDEN_POSTGRES").unwrap_or(installed));
+        // Cargo's runner sets the variable to the installed version.
+        postgres
+            .push(chosen("GARDEN_POSTGRES").expect("install PostgreSQL, or set GARDEN_POSTGRES"));
     }
     if etcd.is_empty() {
-        etcd.push(chosen("GARDEN_ETCD_BIN").unwrap_or("/usr/bin/etcd".into()));
+        etcd.push(chosen("GARDEN_ETCD_BIN").unwrap_or("etcd".into()));
     }
     (postgres, etcd)
 }
