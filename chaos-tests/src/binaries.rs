@@ -51,7 +51,8 @@ impl Binaries {
         });
         let ctl = ctl.context("gardenctl is not built: cargo build -p garden-agent")?;
         let postgres = chosen("GARDEN_POSTGRES").or_else(newest_debian_postgres);
-        let postgres = postgres.context("no PostgreSQL found: install postgresql-15")?;
+        let postgres =
+            postgres.context("no PostgreSQL found: install postgresql, or set GARDEN_POSTGRES")?;
         let etcd = chosen("GARDEN_ETCD_BIN").or_else(|| on_path("etcd"));
         let haproxy = chosen("GARDEN_HAPROXY_BIN").or_else(|| on_path("haproxy"));
         let found = Self {
@@ -207,7 +208,8 @@ fn beside(name: &str) -> Option<PathBuf> {
         .find(|path| path.is_file())
 }
 
-fn on_path(name: &str) -> Option<PathBuf> {
+/// Also searches `sbin`, which is not in an ordinary user's `PATH`.
+pub(crate) fn on_path(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let usual = ["/usr/sbin", "/usr/bin", "/usr/local/sbin", "/usr/local/bin"].map(PathBuf::from);
     std::env::split_paths(&path)

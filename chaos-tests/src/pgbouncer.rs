@@ -1,5 +1,6 @@
 //! Runs PgBouncer with transaction pooling in front of a cluster's HAProxy.
 
+use crate::binaries::on_path;
 use crate::binaries::server_account;
 use crate::builder::Builder;
 use crate::cluster::Cluster;
@@ -7,14 +8,10 @@ use crate::ports::address;
 use crate::process::{Launch, Process};
 use crate::template::{self, SUPERUSER, SUPERUSER_PASSWORD};
 use crate::wait;
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::time::Duration;
-
-/// Where Debian installs PgBouncer.
-const PROGRAM: &str = "/usr/sbin/pgbouncer";
 
 /// The pooled database.
 const DATABASE: &str = "postgres";
@@ -125,8 +122,7 @@ impl PgBouncer {
         database: &str,
         settings: &str,
     ) -> Result<Self> {
-        let program = Path::new(PROGRAM);
-        ensure!(program.exists(), "no {PROGRAM}: install pgbouncer");
+        let program = &on_path("pgbouncer").context("no pgbouncer found: install pgbouncer")?;
         let port = writes + PORT_OFFSET + port_index;
         let dir = cluster.dir().join(format!("pgbouncer{}", index + 1));
         std::fs::create_dir(&dir).context("create PgBouncer's directory")?;

@@ -3,6 +3,8 @@
 
 # The project's directory, whatever directory the caller is in.
 project=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
+# shellcheck source=deploy/lib/programs.sh
+source "$project/deploy/lib/programs.sh"
 
 say() { printf '==> %s\n' "$*"; }
 
@@ -22,72 +24,75 @@ as_root() {
     fi
 }
 
-# Debian starts the servers that it installs. A temporary policy-rc.d prevents that; a policy that
-# already exists is left alone.
-policy=/usr/sbin/policy-rc.d
-guarded=no
-
-guard_services() {
-    [ -e "$policy" ] && return
-    printf '#!/bin/sh\nexit 101\n' | as_root tee "$policy" >/dev/null
-    as_root chmod 755 "$policy"
-    guarded=yes
-}
-
-unguard_services() {
-    [ "$guarded" = yes ] || return 0
-    as_root rm -f "$policy"
-    guarded=no
-}
-
-# Prevents Debian from creating a default cluster. An existing configuration is left alone.
-no_debian_cluster() {
-    local config=/etc/postgresql-common/createcluster.conf
-    [ -e "$config" ] && return
-    as_root mkdir -p /etc/postgresql-common
-    echo 'create_main_cluster = false' | as_root tee "$config" >/dev/null
-}
-
-# install_missing PACKAGE=PROBE...: installs each package whose probe, a path, is not there.
-install_missing() {
-    local pair wanted=() before
+# missing_packages PACKAGE=PROBE...: prints each package whose probe does not exist. A probe is a path or the name of a
+# program; a colon separates alternatives.
+missing_packages() {
+    local pair probe probes
     for pair in "$@"; do
-        [ -e "${pair#*=}" ] || wanted+=("${pair%%=*}")
+        IFS=: read -ra probes <<<"${pair#*=}"
+        for probe in "${probes[@]}"; do
+            if [[ $probe = /* && -e $probe ]] || program "$probe" >/dev/null; then continue 2; fi
+        done
+        echo "${pair%%=*}"
     done
-    [ "${#wanted[@]}" -eq 0 ] && return
-    command -v apt-get >/dev/null || die "missing: ${wanted[*]}; install them your system's way"
-    say "installing ${wanted[*]}"
-    # A test may have something to clean up when it ends.
-    before=$(trap -p EXIT)
-    trap unguard_services EXIT
-    guard_services
-    case " ${wanted[*]} " in *" postgresql-15 "*) no_debian_cluster ;; esac
-    as_root apt-get update -q
-    as_root env DEBIAN_FRONTEND=noninteractive apt-get install -qy --no-install-recommends \
-        "${wanted[@]}"
-    unguard_services
-    trap - EXIT
-    eval "$before"
+}
+
+# can_provide PACKAGE=PROBE...: whether each package is installed or can be. If not, it prints the reason.
+can_provide() {
+    local missing
+    mapfile -t missing < <(missing_packages "$@")
+    [ "${#missing[@]}" -gt 0 ] || return 0
+    if ! command -v apt-get >/dev/null; then
+        echo "there is no apt-get; install your system's equivalent of these Debian packages: ${missing[*]}"
+    elif [ "$(id -u)" -ne 0 ] && ! sudo -p "[sudo] password for %p, to install ${missing[*]}: " true 2>/dev/null; then
+        echo "root or sudo is needed to install these packages: ${missing[*]}"
+    else
+        return 0
+    fi
+    return 1
+}
+
+# install_missing PACKAGE=PROBE...
+install_missing() {
+    local missing reason
+    mapfile -t missing < <(missing_packages "$@")
+    [ "${#missing[@]}" -gt 0 ] || return 0
+    reason=$(can_provide "$@") || die "$reason"
+    say "installing with apt-get, without starting or enabling a server: ${missing[*]}"
+    as_root "$project/deploy/lib/apt-install" "${missing[@]}" || die "apt-get could not install: ${missing[*]}"
 }
 
 # What building needs: a linker, protoc with the files it includes for etcd's protocol, certificates for
 # the registry. protoc only recommends those files, and recommendations are not installed.
 # shellcheck disable=SC2034 # for the scripts that source this file
 build_packages=(
-    gcc=/usr/bin/gcc
+    gcc=cc
     libc6-dev=/usr/include/stdio.h
-    protobuf-compiler=/usr/bin/protoc
-    libprotobuf-dev=/usr/include/google/protobuf/descriptor.proto
-    ca-certificates=/etc/ssl/certs/ca-certificates.crt
+    protobuf-compiler=protoc
+    libprotobuf-dev=/usr/include/google/protobuf/descriptor.proto:/usr/local/include/google/protobuf/descriptor.proto
+    ca-certificates=/etc/ssl/certs/ca-certificates.crt:/etc/pki/tls/cert.pem:/etc/ssl/ca-bundle.pem
 )
 
-# What a cluster needs.
-# shellcheck disable=SC2034 # for the scripts that source this file
-cluster_packages=(
-    etcd-server=/usr/bin/etcd
-    haproxy=/usr/sbin/haproxy
-    pgbouncer=/usr/sbin/pgbouncer
-)
+# cluster_packages: prints what a cluster needs. The package postgresql is the distribution's version.
+cluster_packages() {
+    printf '%s\n' "postgresql=$(installed_postgres)" "etcd-server=${GARDEN_ETCD_BIN:-etcd}" \
+        "haproxy=${GARDEN_HAPROXY_BIN:-haproxy}" pgbouncer=pgbouncer
+}
+
+# use_postgres DIR: selects the programs that the user has named.
+use_postgres() {
+    [ -x "$1/postgres" ] || die "there is no program postgres in $1; name PostgreSQL's bin directory"
+    GARDEN_POSTGRES=$(realpath "$1")
+    export GARDEN_POSTGRES
+}
+
+# use_installed_postgres: call it after the installation.
+use_installed_postgres() {
+    local dir
+    dir=$(installed_postgres) || die "there is no PostgreSQL 14 to 19; install one, and name its programs with --postgres DIR"
+    use_postgres "$dir"
+}
+
 # What the tests of the status page use.
 # shellcheck disable=SC2034 # for the scripts that source this file
 browser_packages=(
@@ -99,11 +104,16 @@ browser_packages=(
 # What the page on restoring a cluster uses.
 # shellcheck disable=SC2034 # for the scripts that source this file
 backup_package=(pgbackrest=/usr/bin/pgbackrest)
-# shellcheck disable=SC2034 # for the scripts that source this file
-postgres_package=(postgresql-15=/usr/lib/postgresql/15/bin/postgres)
 
 # Finds cargo, also in rustup's directory when no login shell has added that to PATH.
 find_cargo() {
+    local oldest found
+    oldest=$(oldest_rust)
     command -v cargo >/dev/null || PATH="$HOME/.cargo/bin:$PATH"
-    command -v cargo >/dev/null || die "no cargo: install Rust 1.88 or later, https://rustup.rs"
+    command -v cargo >/dev/null || die "no cargo: install Rust $oldest or later, https://rustup.rs"
+    found=$(cargo --version | cut -d ' ' -f 2)
+    printf '%s\n' "$oldest" "$found" | sort --version-sort --check=quiet ||
+        die "Rust $found is too old: install Rust $oldest or later, https://rustup.rs"
 }
+
+oldest_rust() { sed -n 's/^rust-version = "\(.*\)"/\1/p' "$project/Cargo.toml"; }

@@ -8,7 +8,7 @@ declare -A long_groups=(
     [containers]='stack-hosts stack-deployment stack-services stack-faults stack-operations packages package-pages'
 )
 # shellcheck disable=SC2034,SC2206 # for that script; the groups are split on purpose
-long_parts=(models schedules ${long_groups[seeds]} clusters guarantees procedures sites patroni pages upgrades
+long_parts=(models schedules ${long_groups[seeds]} drivers clusters guarantees procedures sites patroni pages upgrades
     ${long_groups[containers]} openapi dependencies oldest-rust workflows)
 
 # The exit status of a part that cannot run on this machine.
@@ -53,7 +53,10 @@ long_fuzz_agent() { long_tests_of offline 'test(/^fuzz::/) - test(of_proto)' --s
 
 long_random_faults() { long_tests_of clusters 'test(/^random::/)'; }
 
-# Also those of the second tier, since they have more rounds here.
+# The servers' version matters here, not the optimisation, so this part shares the build of the other tiers.
+long_drivers() { cargo nextest run --profile servers --locked --workspace --test drivers; }
+
+# Also those of --full, since they have more rounds here.
 long_clusters() {
     long_tests_of 'worlds clusters' 'binary(worlds) | (binary(clusters) - test(/^(random|guarantees|procedures|sites|patroni|pages|emergencies|upgrade)::|::patroni::/))'
 }
@@ -134,7 +137,7 @@ long_dependencies() {
 
 long_oldest_rust() {
     local version dir
-    version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+    version=$(oldest_rust)
     if command -v micromamba >/dev/null; then
         dir=$project/target/cache/rust-$version
         conda "rust=$version" "$dir" && PATH=$dir/bin:$PATH cargo check "${targets[@]}" --bins

@@ -133,12 +133,12 @@ debian_unpack() {
     rm -r "$dir/apt"
 }
 
-# etcd_binary MINOR: prints the path of the server.
+# etcd_binary 3.4|3.5: prints the path of the server.
 etcd_binary() {
-    [ "$1" = 3.5 ] || die "etcd $1 is not known here; 3.4 (Debian 12) and 3.5 (Debian 13) are"
-    local dir=$project/target/cache/debian-etcd-3.5
+    local dir=$project/target/cache/debian-etcd-$1
+    local -A suites=([3.4]=bookworm [3.5]=trixie)
     if [ ! -e "$dir/.complete" ]; then
-        debian_lists "$dir" trixie && apt_in "$dir" download etcd-server && debian_unpack "$dir" etcd-server || return
+        debian_lists "$dir" "${suites[$1]}" && apt_in "$dir" download etcd-server && debian_unpack "$dir" etcd-server || return
         touch "$dir/.complete"
     fi
     echo "$dir/usr/bin/etcd"
@@ -269,6 +269,7 @@ ansible_tools() {
 # a service if it were installed.
 promtool_binary() {
     local dir=$project/target/cache/debian-promtool
+    program promtool && return
     if [ ! -e "$dir/.complete" ]; then
         debian_lists "$dir" bookworm && apt_in "$dir" download prometheus && debian_unpack "$dir" prometheus || return
         touch "$dir/.complete"

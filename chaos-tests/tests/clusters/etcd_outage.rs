@@ -339,7 +339,7 @@ fn a_running_primary_soon_accepts_writes_after_etcd_is_replaced_by_an_empty_one(
     });
 }
 
-/// `./deploy/test` runs these.
+/// `./deploy/test --full` runs these.
 mod quick {
     use super::*;
 

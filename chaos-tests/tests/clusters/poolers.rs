@@ -236,7 +236,7 @@ fn no_process_on_a_shared_port_stays_paused() {
     });
 }
 
-/// `./deploy/test` runs these.
+/// `./deploy/test --full` runs these.
 mod quick {
     use super::*;
 

@@ -98,7 +98,7 @@ fn a_standby_that_was_promoted_by_hand_remembers_that_after_a_power_cut() {
     });
 }
 
-/// `./deploy/test` runs these.
+/// `./deploy/test --full` runs these.
 mod quick {
     use super::*;
 

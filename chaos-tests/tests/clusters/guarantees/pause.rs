@@ -33,7 +33,7 @@ fn a_primary_that_vanished_in_pause_is_replaced_before_wal_receiver_timeout() {
     });
 }
 
-/// `./deploy/test` runs these.
+/// `./deploy/test --full` runs these.
 mod quick {
     use super::*;
 

@@ -74,7 +74,7 @@ fn one_failover_with_a_delay_of(milliseconds: u64) {
     });
 }
 
-/// `./deploy/test` runs these.
+/// `./deploy/test --full` runs these.
 mod quick {
     use super::*;
 

@@ -119,7 +119,7 @@ fn a_failover_in_pause_waits_for_the_failsafe_grant() {
     });
 }
 
-/// `./deploy/test` runs these.
+/// `./deploy/test --full` runs these.
 mod quick {
     use super::*;
 

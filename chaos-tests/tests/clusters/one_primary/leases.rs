@@ -5,7 +5,7 @@ use chaos_tests::operate::NOTICED;
 use chaos_tests::{Fault, store, wait};
 use serde_json::json;
 
-/// `./deploy/test` runs these.
+/// `./deploy/test --full` runs these.
 mod quick {
     use super::*;
 

@@ -39,7 +39,7 @@ fn a_forgotten_member_loses_its_slot_and_no_longer_stops_the_leader_without_etcd
     });
 }
 
-/// `./deploy/test` runs these.
+/// `./deploy/test --full` runs these.
 mod quick {
     use super::*;
 

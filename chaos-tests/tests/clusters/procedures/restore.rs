@@ -128,7 +128,7 @@ fn a_restore_just_after_a_failover_waits_for_the_old_leaders_wal() {
     });
 }
 
-/// `./deploy/test` runs these.
+/// `./deploy/test --full` runs these.
 mod quick {
     use super::*;
 

@@ -450,7 +450,7 @@ async fn too_far_behind_to_lead(cluster: &Cluster, settled: &Settled) -> Result<
     behind.streams_from(leader.postgres_port).await
 }
 
-/// `./deploy/test` runs these.
+/// `./deploy/test --full` runs these.
 mod quick {
     use super::*;
 

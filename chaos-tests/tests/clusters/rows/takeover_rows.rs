@@ -151,7 +151,7 @@ async fn somebody_elses_data(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// `./deploy/test` runs these.
+/// `./deploy/test --full` runs these.
 mod quick {
     use super::*;
 

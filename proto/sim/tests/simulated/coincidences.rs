@@ -14,6 +14,9 @@ fn passes(mut plan: Plan, seeds: u64, wanted: &str) {
         let outcome = run(&plan, &mut nursery, false);
         assert_eq!(outcome.failed, None, "{plan:?}");
         reached |= outcome.reached(wanted);
+        if reached && sim::effort::is_quick() {
+            break;
+        }
     }
     assert!(reached, "no seed reaches {wanted}");
 }

@@ -15,7 +15,7 @@ fn always(plan: Plan, wanted: impl Fn(&Outcome) -> bool) {
 #[track_caller]
 pub fn with_seeds(seeds: u64, mut plan: Plan, wanted: impl Fn(&Outcome) -> bool) {
     let mut nursery = Nursery::default();
-    for seed in 0..seeds {
+    for seed in sim::effort::seeds(seeds) {
         plan.seed = seed;
         let outcome = run(&plan, &mut nursery, false);
         if outcome.failed.is_some() || !wanted(&outcome) {

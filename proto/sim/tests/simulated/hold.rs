@@ -55,7 +55,7 @@ fn request(kind: Kind) -> Fault {
 fn clients_wait_from_before_the_stop_until_there_is_a_primary() {
     let mut nursery = two_poolers(|_| ());
     for kind in [PLANNED.as_slice(), &[Kind::Scheduled]].concat() {
-        for seed in 0..8 {
+        for seed in sim::effort::seeds(8) {
             let outcome = after(&[request(kind)], seed, &mut nursery);
             let reached = &outcome.trace.reached;
             assert!(
@@ -157,7 +157,7 @@ fn random_faults_around_planned_changes_leave_no_pooler_paused() {
         SlowPostgres,
     ];
     let mut nursery = two_poolers(|_| ());
-    for seed in 0..150 {
+    for seed in sim::effort::seeds(150) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut faults = vec![on_primary(PLANNED[rng.usize(..3)], SEC, 4 * SEC)];
         for _ in 0..3 {

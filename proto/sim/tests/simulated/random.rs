@@ -8,7 +8,7 @@
 //! by those of a known defect. `SIM_STEP=k` runs only every k-th seed. `SIM_LIKE=n` gives every schedule the faults of
 //! seed n, so that only the timing varies.
 
-use sim::effort::{number, threads};
+use sim::effort::{is_quick, number, threads};
 use sim::mutation::Mutation;
 use sim::run::{Nursery, Plan, run, shrink};
 use sim::{coverage, defects};
@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 const DEFAULT_RUNS: u64 = 2_000;
+const QUICK_RUNS: u64 = 200;
 
 /// Enough to reach every rule.
 const LONG_RUNS: u64 = 200_000;
@@ -248,6 +249,7 @@ fn run_schedules(from: u64, runs: u64) -> Total {
 fn fixed_seeds_break_no_guarantee() {
     match number("SIM_SEED") {
         Some(seed) => tell(seed),
+        None if is_quick() => drop(run_schedules(0, QUICK_RUNS)),
         None => drop(run_schedules(0, DEFAULT_RUNS)),
     }
 }

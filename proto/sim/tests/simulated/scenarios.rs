@@ -75,7 +75,7 @@ pub fn scenario(shape: &Shape, faults: &[Fault], expected: impl Fn(&Outcome) -> 
 pub fn with_every_seed(mut plan: Plan, expected: impl Fn(&Outcome) -> bool) {
     let told = std::env::var_os("SIM_TELL").is_some();
     let mut nursery = Nursery::default();
-    for seed in 0..SEEDS {
+    for seed in sim::effort::seeds(SEEDS) {
         plan.seed = seed;
         let outcome = run(&plan, &mut nursery, told);
         if told {

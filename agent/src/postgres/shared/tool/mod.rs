@@ -458,9 +458,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_background_process_that_keeps_the_pipe_is_not_waited_for() {
-        let output = run(sh("sleep 3 & echo done")).await.expect("runs");
+        // The second line would be in the output if the pipe were read to its end.
+        let script = "(sleep 30; echo late) & echo done";
+        let output = run(sh(script)).await.expect("runs");
         assert_eq!(output.text(), "done\n");
-        assert!(output.took < Duration::from_secs(2), "{:?}", output.took);
     }
 
     #[tokio::test]
