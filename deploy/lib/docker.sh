@@ -17,3 +17,21 @@ base_image() {
     tar -C "$root" -c . | docker import - "debian:$suite-slim"
     rm -rf "$root"
 }
+
+# use_debian 12|13: selects the system of the hosts, and the PostgreSQL that it has.
+# shellcheck disable=SC2034 # for the scripts that source this file
+use_debian() {
+    case $1 in
+        12) host_suite=bookworm host_postgres=15 ;;
+        13) host_suite=trixie host_postgres=17 ;;
+        *) die "--debian takes 12 or 13" ;;
+    esac
+}
+use_debian 12
+
+# host_image NAME DIR: builds deploy/DIR/Dockerfile for that system, and sets `image` to its tag.
+host_image() {
+    image=gardenos/test-$1:$host_suite
+    base_image "$host_suite"
+    docker build -q --build-arg "SUITE=$host_suite" -t "$image" "$project/deploy/$2" >/dev/null
+}

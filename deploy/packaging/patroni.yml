@@ -49,6 +49,7 @@ bootstrap:                          # read once, when the cluster is created; la
 postgresql:
   listen: 0.0.0.0:5432
   connect_address: 10.0.0.1:5432    # CHANGE
+  # Both paths contain PostgreSQL's major version. Debian 12 has 15, and Debian 13 has 17.
   data_dir: /var/lib/postgresql/15/garden     # RHEL: /var/lib/pgsql/15/garden
   bin_dir: /usr/lib/postgresql/15/bin         # RHEL: /usr/pgsql-15/bin
   pgpass: /var/lib/postgresql/.pgpass-garden

@@ -10,6 +10,7 @@ network=garden-hosts-$$ nodes=() arguments=() mounts=() password=only-for-this-t
 while [ $# -gt 0 ]; do
     case $1 in
         --programs) built=$(cd "${2:?--programs needs a directory}" && pwd) && shift ;;
+        --debian) use_debian "${2:-}" && shift ;;
         -h | --help) sed -n '2,/^set /s/^# \{0,1\}//p' "$0" && exit ;;
         -*) die "unknown option $1" ;;
         *) arguments+=("$1") ;;
@@ -88,14 +89,9 @@ streaming() { [ "$(sql "$(primary)" "SELECT count(*) FROM pg_stat_replication WH
 # prepare IMAGE: builds the package and the image of the hosts, which is `package` or `debian`.
 prepare() {
     "$project/deploy/package" --programs "$built" --deb "$work/garden-agent_1.deb"
-    base_image bookworm
-    docker build -q -t gardenos/test-systemd:1 "$project/deploy/systemd/tests" >/dev/null
-    image=gardenos/test-package:1
-    docker build -q -t "$image" "$project/deploy/packaging/tests" >/dev/null
-    if [ "$1" != package ]; then
-        image=gardenos/test-$1:1
-        docker build -q -t "$image" "$project/deploy/packaging/tests/$1" >/dev/null
-    fi
+    host_image systemd systemd/tests
+    host_image package packaging/tests
+    [ "$1" = package ] || host_image "$1" "packaging/tests/$1"
     docker network create --internal --subnet 10.0.0.0/24 --gateway 10.0.0.254 \
         --opt com.docker.network.bridge.inhibit_ipv4=true "$network" >/dev/null
 }

@@ -1,5 +1,6 @@
 # A host with Debian's Patroni and its companions, for ../../test-debian.
-FROM gardenos/test-package:1
+ARG SUITE=bookworm
+FROM gardenos/test-package:${SUITE}
 SHELL ["/bin/bash", "-o", "pipefail", "-ec"]
 # hadolint ignore=DL3008,DL3009
 RUN apt-get update; \

@@ -22,7 +22,7 @@ patroni_restapi_listen: "0.0.0.0:{{ patroni_restapi_port }}"
 patroni_restapi_connect_address: "{{ garden_agent_address }}:{{ patroni_restapi_port }}"
 patroni_restapi_username: admin
 
-patroni_postgresql_version: 15
+patroni_postgresql_version: "{{ garden_agent_default_postgresql }}"
 patroni_postgresql_port: 5432
 patroni_postgresql_listen: "0.0.0.0:{{ patroni_postgresql_port }}"
 patroni_postgresql_connect_address: "{{ garden_agent_address }}:{{ patroni_postgresql_port }}"

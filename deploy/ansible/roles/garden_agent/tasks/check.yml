@@ -6,6 +6,12 @@
     fail_msg: This role is for Debian and its relatives with systemd.
     quiet: true
 
+- name: Look for PostgreSQL 15
+  ansible.builtin.stat:
+    path: /usr/lib/postgresql/15/bin/postgres
+    get_checksum: false
+  register: garden_agent_postgresql_15
+
 - name: Check that the required variables are set
   vars:
     needed:

@@ -10,6 +10,11 @@ garden_agent_members: >-
   {%- endfor -%}
   {{ found }}
 
+# Debian 13 lacks PostgreSQL 15. A host that has it anyway, for example after an upgrade from Debian 12, keeps it.
+garden_agent_default_postgresql: >-
+  {{ 17 if ansible_facts.distribution_release | default('') == 'trixie'
+     and not garden_agent_postgresql_15.stat.exists | default(false) else 15 }}
+
 # If the variables name etcd endpoints, that etcd is assumed to exist.
 garden_agent_installs_etcd: "{{ query('ansible.builtin.varnames', '^patroni_etcd') | length == 0 }}"
 garden_agent_own_etcd:
