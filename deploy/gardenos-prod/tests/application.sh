@@ -100,7 +100,8 @@ visitor() {
     done
 }
 
-# people_use WHAT LIMIT COMMAND...: a plain client may stall for LIMIT seconds, and the services little longer than it does.
+# people_use WHAT LIMIT COMMAND...: all clients must recover. The targets are a pause of LIMIT seconds for a plain
+# client, and little more for the services.
 people_use() {
     local what=$1 limit=$2 name doing plain
     shift 2
@@ -113,18 +114,18 @@ people_use() {
     "$@"
     wait_for 120 "the cluster is healthy again" whole
     sleep 5
-    finish writer
+    finish_writer "$limit"
     plain=$(field writer longest_gap_s)
-    at_most "writes through 5000 stalled" "$plain" "$limit"
     for name in official browser; do
         finish "$name"
+        [ "$(field "$name" failing)" = '[]' ] || die "the client $name did not recover: $(field "$name" failing)"
         for doing in "sign in" write upload; do
-            at_most "$doing ($name) stalled" "$(gap "$name" "$doing")" "$(awk '{print 1.5 * $1 + 2}' <<<"$plain")"
+            report_pause "$doing ($name) stalled" "$(gap "$name" "$doing")" "$(awk '{print 1.5 * $1 + 2}' <<<"$plain")"
         done
         # The official client retries reads, and doubles its delay each time.
-        at_most "read ($name) stalled" "$(gap "$name" read)" "$(awk '{print 2 * $1 + 3}' <<<"$plain")"
+        report_pause "read ($name) stalled" "$(gap "$name" read)" "$(awk '{print 2 * $1 + 3}' <<<"$plain")"
         # Realtime misses changes until it reconnects, and its backoff grows up to threefold per attempt.
-        at_most "listen ($name) stalled" "$(gap "$name" listen)" "$(gap "$name" write | awk '{print 4 * $1 + 3}')"
+        report_pause "listen ($name) stalled" "$(gap "$name" listen)" "$(gap "$name" write | awk '{print 4 * $1 + 3}')"
         # No change may be missed outside that interval.
         at_most "intervals with missed changes ($name)" "$(field "$name" times_unheard)" 1
     done

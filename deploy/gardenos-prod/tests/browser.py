@@ -77,7 +77,7 @@ def main():
         try:
             over.wait(arguments.seconds)
             over.set()
-            if not ended.wait(90):
+            if not ended.wait(150):
                 sys.exit("the page did not finish")
         finally:
             os.killpg(browser.pid, signal.SIGKILL)

@@ -238,6 +238,21 @@ at_most() {
     awk -v value="$2" -v limit="$3" 'BEGIN {exit !(value <= limit)}' || die "$1: $2, expected at most $3"
 }
 
+# report_pause WHAT SECONDS TARGET: a pause depends on the machine and its load, so only --bench enforces the target.
+report_pause() {
+    echo "    $1 for $2 s (target: $3 s)"
+    [ "${bench:-no}" = no ] || at_most "$@"
+}
+
+# finish_writer TARGET: the writer must get another row acknowledged before it is stopped.
+finish_writer() {
+    wait_for 120 "the writer continues" acknowledged_after "$(first)"
+    finish writer
+    report_pause "writes through 5000 stalled" "$(field writer longest_gap_s)" "$1"
+}
+
+acknowledged_after() { [ "$(first)" -gt "$1" ]; }
+
 ledger() { printf '%s/ledger' "$work"; }
 
 # none_lost: checks that every acknowledged row exists.

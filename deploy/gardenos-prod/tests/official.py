@@ -44,6 +44,7 @@ class Tally:
 
 # `over` stops the operations, and `quiet` stops the listener.
 over, quiet = threading.Event(), threading.Event()
+asked_to_stop = threading.Event()
 tallies = collections.defaultdict(Tally)
 written, heard = [], set()
 
@@ -107,6 +108,16 @@ async def listen(address, key):
     await client.realtime.close()
 
 
+def wait_for_recovery() -> list[str]:
+    """Waits until each operation has succeeded once more, and returns those that have not within a minute."""
+    begin = time.monotonic()
+    while True:
+        failing = [name for name, tally in tallies.copy().items() if tally.last < begin]
+        if not failing or time.monotonic() > begin + 60:
+            return failing
+        time.sleep(0.1)
+
+
 def main():
     parser = argparse.ArgumentParser()
     parser.add_argument("address")
@@ -115,13 +126,14 @@ def main():
     parser.add_argument("--flawless", action="store_true")
     arguments = parser.parse_args()
     for number in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, lambda *_: over.set())
+        signal.signal(number, lambda *_: asked_to_stop.set())
     threads = [threading.Thread(target=again_and_again, args=pair) for pair in doings(arguments.address, arguments.key).items()]
     listener = threading.Thread(target=lambda: asyncio.run(listen(arguments.address, arguments.key)))
     for thread in (*threads, listener):
         thread.start()
     print("ready", file=sys.stderr, flush=True)
-    over.wait(arguments.seconds)
+    asked_to_stop.wait(arguments.seconds)
+    failing = wait_for_recovery()
     over.set()
     end = time.monotonic()
     for thread in threads:
@@ -135,7 +147,7 @@ def main():
     # Count the rows missed since the subscription began, and the runs of consecutive missed rows.
     missed = [row not in heard for row in written if heard and row > min(heard)]
     unheard, times = sum(missed), sum(now and not before for before, now in itertools.pairwise([False, *missed]))
-    print(json.dumps(said | {"written": len(written), "unheard": unheard, "times_unheard": times}), flush=True)
+    print(json.dumps(said | {"failing": failing, "written": len(written), "unheard": unheard, "times_unheard": times}), flush=True)
     if arguments.flawless and (unheard or len(said) < 5 or any(one["errors"] or not one["count"] for one in said.values())):
         sys.exit("not everything went well")
 

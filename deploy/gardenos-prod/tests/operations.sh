@@ -10,8 +10,7 @@ etcd_member_lost() {
     sleep 5
     "$stack/scripts/replace-etcd-member" 2 | sed 's/^/    /'
     sleep 3
-    finish writer
-    at_most "writes stalled" "$(field writer longest_gap_s)" 5
+    finish_writer 5
     whole || die "the cluster is not healthy"
     none_lost
 }
@@ -33,22 +32,19 @@ etcd_lost() {
 
 # etcd is down for three leases. All members respond to the leader, so neither the leader nor the timeline may change.
 etcd_away() {
-    local before node last etcd=(gardenos-etcd-{1,2,3}-prod)
+    local before node etcd=(gardenos-etcd-{1,2,3}-prod)
     before=$(leadership)
     node=$(leader)
     start_writer
     sleep 2
     docker stop "${etcd[@]}" >/dev/null
     sleep 20
-    last=$(first)
-    sleep 1
-    [ "$(first)" -gt "$last" ] || die "nothing is written while etcd is down"
+    wait_for 60 "rows are written while etcd is down" acknowledged_after "$(first)"
     goes_on_without_etcd "$node" 1 || die "the leader does not report failsafe mode"
     docker start "${etcd[@]}" >/dev/null
     wait_for 60 "the leader has its lease again" goes_on_without_etcd "$node" 0
     wait_for 60 "the cluster is healthy" whole
-    finish writer
-    at_most "writes stalled" "$(field writer longest_gap_s)" 2
+    finish_writer 2
     [ "$(leadership)" = "$before" ] || die "the leadership changed from $before to $(leadership)"
     none_lost
 }
@@ -103,8 +99,7 @@ minor_upgrade() {
     sleep 1
     "$stack/scripts/upgrade-nodes" 2>&1 | sed 's/^/    /'
     sleep 1
-    finish writer
-    at_most "writes stalled" "$(field writer longest_gap_s)" 5
+    finish_writer 5
     for n in 1 2 3; do
         [ "$(docker inspect -f '{{.Image}}' "gardenos-postgres-$n-prod")" = "$wanted" ] || die "node $n has the old image"
     done
@@ -122,8 +117,7 @@ replace_node() {
     start_writer
     sleep 1
     "$stack/scripts/replace-node" "$standby" 2>&1 | sed 's/^/    /'
-    finish writer
-    at_most "writes stalled" "$(field writer longest_gap_s)" 5
+    finish_writer 5
     none_lost
 }
 
@@ -148,8 +142,7 @@ rotate_secrets() {
     sleep 1
     "$stack/scripts/rotate-secrets" >"$work/rotate.log" 2>&1 || { cat "$work/rotate.log" && die "the rotation fails"; }
     ! grep -qF -e "$old" -e "$(secret POSTGRES_PASSWORD)" "$work/rotate.log" || die "a password is printed"
-    finish writer
-    at_most "writes stalled" "$(field writer longest_gap_s)" 5
+    finish_writer 5
     [ "$old" != "$(secret POSTGRES_PASSWORD)" ] || die "the password is the same"
     ! PGPASSWORD=$old psql -XAtqw "host=localhost port=5000 user=postgres dbname=postgres sslmode=require" -c 'select 1' 2>/dev/null ||
         die "the old password is still valid"

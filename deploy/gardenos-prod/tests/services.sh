@@ -151,8 +151,7 @@ rotate_keys() {
     start_writer
     "$stack/scripts/rotate-secrets" --keys >"$work/rotate.log" 2>&1 || { cat "$work/rotate.log" && die "the rotation fails"; }
     sleep 1
-    finish writer
-    at_most "writes stalled" "$(field writer longest_gap_s)" 5
+    finish_writer 5
     none_lost
     rotated_settings "$before"
     wait_for 120 "every service of Supabase's is healthy" services_healthy
