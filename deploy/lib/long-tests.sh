@@ -5,8 +5,9 @@
 # shellcheck disable=SC2034 # for that script
 declare -A long_groups=(
     [seeds]='new-schedules properties fuzz-proto fuzz-agent random-faults'
-    [containers]='stack-hosts stack-deployment stack-services stack-faults stack-operations packages package-pages'
+    [stack-deployment]='deploy-early-kills deploy-late-kills deploy-rollback deploy-lost-server deploy-defaults'
 )
+long_groups[containers]="stack-hosts ${long_groups[stack-deployment]} stack-services stack-faults stack-operations packages package-pages debian-13"
 # shellcheck disable=SC2034,SC2206 # for that script; the groups are split on purpose
 long_parts=(models schedules ${long_groups[seeds]} drivers clusters guarantees procedures sites patroni pages upgrades
     ${long_groups[containers]} openapi dependencies oldest-rust workflows)
@@ -115,17 +116,27 @@ in_containers() {
 }
 
 long_stack_hosts() { in_containers './deploy/gardenos-prod/test --part hosts'; }
-long_stack_deployment() { in_containers './deploy/gardenos-prod/test --part deployment'; }
 long_stack_services() { in_containers './deploy/gardenos-prod/test --part services'; }
 long_stack_faults() { in_containers './deploy/gardenos-prod/test --part faults'; }
 long_stack_operations() { in_containers './deploy/gardenos-prod/test --part operations'; }
 
+long_deploy_early_kills() { in_containers './deploy/gardenos-prod/test-deploy --only early_kills'; }
+long_deploy_late_kills() { in_containers './deploy/gardenos-prod/test-deploy --only late_kills'; }
+long_deploy_rollback() { in_containers './deploy/gardenos-prod/test-deploy --only rollback'; }
+long_deploy_lost_server() { in_containers './deploy/gardenos-prod/test-deploy --only lost_server'; }
+long_deploy_defaults() { in_containers './deploy/gardenos-prod/test-deploy --only only_the_host'; }
+
 long_packages() {
     in_containers && ./deploy/package --programs target/release &&
-        in_containers ./deploy/packaging/test{,-debian} ./deploy/ansible/test
+        in_containers ./deploy/packaging/test{,-debian} ./deploy/ansible/test './deploy/lib/test-fresh-host 12'
 }
 
 long_package_pages() { in_containers ./deploy/packaging/test-{pages,procedures}; }
+
+long_debian_13() {
+    in_containers && ./deploy/package --programs target/release &&
+        in_containers ./deploy/{packaging/test,packaging/test-pages,ansible/test}' --debian 13' './deploy/lib/test-fresh-host 13'
+}
 
 long_openapi() { release_programs && ./deploy/lib/schemathesis.sh; }
 
