@@ -20,10 +20,18 @@ jobs:
           - procedures
           - sites
           - guarantees
+          - guarantees --postgres 18 --etcd 3.5
           - patroni
           - pages
           - upgrades
           - openapi dependencies oldest-rust
+          - drivers --postgres 14
+          - drivers --postgres 15
+          - drivers --postgres 16
+          - drivers --postgres 17
+          - drivers --postgres 18
+          - drivers --postgres 19
+          - drivers --etcd 3.5
           - clusters --postgres 14
           - clusters --postgres 15
           - clusters --postgres 16
@@ -49,7 +57,19 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [stack-hosts, stack-deployment, stack-services, stack-faults, stack-operations, packages, package-pages]
+        part:
+          - stack-hosts
+          - deploy-early-kills
+          - deploy-late-kills
+          - deploy-rollback
+          - deploy-lost-server
+          - deploy-defaults
+          - stack-services
+          - stack-faults
+          - stack-operations
+          - packages
+          - package-pages
+          - debian-13
     runs-on: ubuntu-24.04
     container:
       image: rust:1-bookworm

@@ -5,7 +5,10 @@ on:
 permissions:
   contents: read
 jobs:
+  test:
+    uses: ./.github/workflows/test.yml
   package:
+    needs: test
     runs-on: ubuntu-24.04
     container:
       image: rust:1-bookworm
