@@ -3,17 +3,18 @@
 # cargo-nextest first. Sourced by that script.
 # shellcheck disable=SC2154 # set by that script
 
-# The tests with servers: a test program, and a part of the tests' names. The slowest are first, so that no test runs alone at the end.
-quick_server_tests=(
-    'drivers guardian_fencing::'
-    'clusters failover::agent_stopped_beyond_the_lease_leaves_no_two_writable_primaries'
-    'clusters failover::node_lost_and_returns_by_rewind'
-    'clusters synchronous::strict_mode_stops_writes_rather_than_acknowledge_alone'
-    'clusters failover::agent_killed_alone_is_not_a_failover'
-    'clusters failover::postmaster_killed_costs_no_acknowledged_row'
-    'clusters switchover::planned_switchover_with_and_without_candidate'
-    'clusters routing::haproxy_view_is_the_leader_for_writes_and_the_healthy_standbys_for_reads'
-    'clusters bootstrap::bootstrap_of_three_ends_with_one_leader_and_two_copies_of_it'
+# These keep every core busy on purpose, so they do not run beside the clusters.
+quick_drivers=guardian_fencing::postgresql_
+# The slowest are first, so that no test runs alone at the end.
+quick_clusters=(
+    failover::agent_stopped_beyond_the_lease_leaves_no_two_writable_primaries
+    failover::node_lost_and_returns_by_rewind
+    synchronous::strict_mode_stops_writes_rather_than_acknowledge_alone
+    failover::agent_killed_alone_is_not_a_failover
+    failover::postmaster_killed_costs_no_acknowledged_row
+    switchover::planned_switchover_with_and_without_candidate
+    routing::haproxy_view_is_the_leader_for_writes_and_the_healthy_standbys_for_reads
+    bootstrap::bootstrap_of_three_ends_with_one_leader_and_two_copies_of_it
 )
 clusters_at_once=3
 
@@ -22,8 +23,8 @@ etcd_unit_tests=lease::compact::
 
 # Prints the tests above as a filter for cargo-nextest.
 quick_server_filter() {
-    local entry filter='none()'
-    for entry in "${quick_server_tests[@]}"; do filter+=" | (binary(${entry% *}) & test(~${entry#* }))"; done
+    local name filter="(binary(drivers) & test(~$quick_drivers))"
+    for name in "${quick_clusters[@]}"; do filter+=" | (binary(clusters) & test(~$name))"; done
     echo "$filter"
 }
 
@@ -55,14 +56,15 @@ quick_server_test() {
 }
 
 quick_servers() {
-    local entry
+    local name
     rm -f "$logs"/*.passed
-    for entry in "${quick_server_tests[@]}"; do
+    for name in "${quick_clusters[@]}"; do
         [ "$(jobs -pr | wc -l)" -lt "$clusters_at_once" ] || wait -n
-        quick_server_test "${entry% *}" "${entry#* }" &
+        quick_server_test clusters "$name" &
     done
     wait
-    for entry in "${quick_server_tests[@]}"; do [ -e "$logs/${entry#* }.passed" ] || return; done
+    quick_server_test drivers "$quick_drivers"
+    for name in "$quick_drivers" "${quick_clusters[@]}"; do [ -e "$logs/$name.passed" ] || return; done
 }
 
 # quick_tier OBSTACLE: the obstacle says why no servers can run here, and is empty if they can.
