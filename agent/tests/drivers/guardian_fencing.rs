@@ -96,7 +96,12 @@ fn a_restart_does_not_start_a_primary_after_the_deadline() {
         cluster.start(&agent);
         agent.arm(1, Duration::from_millis(700));
         agent.wait_for(|event| *event == GuardianEvent::Empty);
-        let late = cluster.try_start(&agent, true);
+        let mut late = cluster.try_start(&agent, true);
+        if matches!(late, Err(GuardianError::Lost)) {
+            // On a busy machine, the kernel timer kills a starved guardian. Its successor must refuse, too.
+            agent.wait_for(|event| matches!(event, GuardianEvent::Attached(_)));
+            late = cluster.try_start(&agent, true);
+        }
         let refused = matches!(&late, Err(GuardianError::Refused(why)) if why.contains("deadline"));
         assert!(refused, "{late:?}");
         assert_eq!(cluster.alive(), 0);
