@@ -27,6 +27,33 @@
   register: garden_agent_replaced
   changed_when: "'taken over' in garden_agent_replaced.stdout"
 
+- name: Create the directory for the unit's drop-ins
+  ansible.builtin.file:
+    path: /etc/systemd/system/garden-agent.service.d
+    state: directory
+    mode: "0755"
+
+# systemd does not follow symbolic links.
+- name: Resolve the paths of the data directory and its WAL
+  ansible.builtin.command:
+    argv: [realpath, -m, "{{ garden_agent_settings.postgresql.data_dir }}", "{{ garden_agent_settings.postgresql.data_dir }}/pg_wal"]
+  register: garden_agent_volumes
+  check_mode: false
+  changed_when: false
+
+- name: Make the agent wait for its volumes
+  ansible.builtin.template:
+    src: data-dir.conf.j2
+    dest: /etc/systemd/system/garden-agent.service.d/data-dir.conf
+    mode: "0644"
+  register: garden_agent_drop_in
+
+# A handler would run only after the agent has started.
+- name: Reload the unit # noqa: no-handler
+  when: garden_agent_drop_in is changed
+  ansible.builtin.systemd_service:
+    daemon_reload: true
+
 - name: Take over from Patroni
   when: garden_agent_exchange | bool
   block:
