@@ -245,7 +245,7 @@ fn a_directory_of_another_major_version_is_left_alone() {
     let case = Case::new("version", NOWHERE);
     fs::create_dir_all(case.data().join("global")).expect("make the directory");
     fs::create_dir_all(case.data().join("pg_wal")).expect("make the directory");
-    fs::write(case.data().join("PG_VERSION"), "14\n").expect("write a file");
+    fs::write(case.data().join("PG_VERSION"), "13\n").expect("write a file");
     fs::write(case.data().join("global/pg_control"), "x").expect("write a file");
     fs::set_permissions(case.data(), fs::Permissions::from_mode(0o755)).expect("set its mode");
     let before = picture(&case.data());

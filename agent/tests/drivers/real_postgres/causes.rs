@@ -72,6 +72,13 @@ fn a_server_that_does_not_start_is_reported_with_its_reason() {
             let mut file = std::fs::File::create(&auto).expect("create");
             writeln!(file, "{line}").expect("write");
             let why = failure(&mut a, start.clone()).await;
+            // PostgreSQL 14 loads libraries only in a real start, so the agent can only refer to the log.
+            if cause == Cause::MissingLibrary
+                && a.ctx.major_version().await.expect("a version") == 14
+            {
+                assert!(why.text.contains("see the last FATAL line"), "{why:?}");
+                continue;
+            }
             assert!(
                 why.cause == Some(cause) && why.text.contains(named),
                 "{why:?}"
@@ -130,6 +137,11 @@ fn a_socket_in_the_source_is_named_before_a_rewind_changes_anything() {
         let inside =
             "postgresql: {use_unix_socket: false, parameters: {unix_socket_directories: '.'}}";
         let (mut a, b) = diverged(24306, "", inside).await;
+        if a.ctx.major_version().await.expect("a version") == 14 {
+            // This version's pg_rewind copes with the socket, so the agent must not refuse.
+            assert_eq!(a.job(rewind(&b)).await, JobEnd::Done);
+            return;
+        }
         let why = failure(&mut a, rewind(&b)).await;
         assert_eq!(why.cause, Some(Cause::SocketInDataDir), "{why:?}");
         assert!(why.text.contains(".s.PGSQL.24307"), "{why:?}");

@@ -19,6 +19,14 @@ async fn number(node: &Node, sql: &str) -> i32 {
     text.parse().expect("a number")
 }
 
+async fn sessions(node: &Node) -> i32 {
+    if node.ctx.major_version().await.expect("a version") == 14 {
+        // This version's statistics collector serves numbers that are up to 500 ms old.
+        tokio::time::sleep(Duration::from_millis(600)).await;
+    }
+    number(node, SESSIONS).await
+}
+
 /// A primary, and a standby that is sampled only after each task.
 async fn with_standby(port: u16) -> (Node, Node) {
     let a = primary("a", port, "").await;
@@ -36,13 +44,13 @@ fn a_reload_takes_one_login() {
         let (_primary, mut b) = with_standby(23900).await;
         b.driver.configure(with_names("first", true));
         assert_eq!(b.task(Task::Configure).await, TaskResult::Done);
-        let before = number(&b, SESSIONS).await;
+        let before = sessions(&b).await;
         for round in 0..RELOADS {
             let names = format!("standby{round}");
             b.driver.configure(with_names(&names, true));
             assert_eq!(b.task(Task::Configure).await, TaskResult::Done);
         }
-        let logins = number(&b, SESSIONS).await - before;
+        let logins = sessions(&b).await - before;
         // The test's own logins are counted too, and the statistics lag slightly.
         assert!((RELOADS / 2..2 * RELOADS).contains(&logins), "{logins}");
         let shown = b.query("SHOW synchronous_standby_names").await;
@@ -57,12 +65,12 @@ fn stopping_replication_needs_a_login_but_starting_it_does_not() {
         let (a, mut b) = with_standby(23920).await;
         let mut logins = Vec::new();
         for follow in [Upstream::None, a.upstream()] {
-            let before = number(&b, SESSIONS).await;
+            let before = sessions(&b).await;
             for _ in 0..RELOADS {
                 let follow = follow.clone();
                 assert_eq!(b.job(Job::Follow { follow }).await, JobEnd::Done);
             }
-            logins.push(number(&b, SESSIONS).await - before);
+            logins.push(sessions(&b).await - before);
             let source = b.query("SHOW primary_conninfo").await.expect("a row");
             assert_eq!(source.is_empty(), follow == Upstream::None, "{source}");
         }

@@ -3,7 +3,7 @@
 //!
 //! `postgres -C shared_memory_size` reads the configuration, loads the libraries and the
 //! certificate, prints a number and exits. It allocates no shared memory and starts no recovery.
-//! PostgreSQL 14 only reads the configuration.
+//! PostgreSQL 14 only reads the configuration, so a missing library is not found, and `shared_buffers` stands for the size.
 
 use super::last_fatal;
 use crate::postgres::context::PgContext;
@@ -17,6 +17,9 @@ use std::time::Duration;
 /// The timeout for `postgres -C`. It is short, because a failover may be waiting for this job.
 const LIMIT: Duration = Duration::from_secs(1);
 
+/// With the default block size of 8 kB.
+const BUFFERS_PER_MB: u64 = 128;
+
 /// What keeps `command` from starting a server; `None` if nothing is found.
 pub(super) async fn obstacle(ctx: &PgContext, command: &[OsString]) -> Option<Diagnosis> {
     match ask_postgres(ctx, command).await {
@@ -26,9 +29,11 @@ pub(super) async fn obstacle(ctx: &PgContext, command: &[OsString]) -> Option<Di
 }
 
 async fn ask_postgres(ctx: &PgContext, command: &[OsString]) -> Option<Diagnosis> {
-    let setting = match ctx.major_version().await.ok()? {
-        ..15 => "data_directory",
-        _ => "shared_memory_size",
+    let knows_size = ctx.major_version().await.ok()? >= 15;
+    let setting = if knows_size {
+        "shared_memory_size"
+    } else {
+        "shared_buffers"
     };
     let mut args = vec!["-C", setting];
     for word in command.get(1..)? {
@@ -38,7 +43,13 @@ async fn ask_postgres(ctx: &PgContext, command: &[OsString]) -> Option<Diagnosis
     let printed = ctx.run_any_status("postgres", &args, LIMIT).await.ok()?;
     if printed.status.success() {
         let memory = std::fs::read_to_string("/proc/meminfo").ok()?;
-        return too_large(printed.stdout.trim().parse().ok()?, &memory);
+        let value: u64 = printed.stdout.trim().parse().ok()?;
+        let megabytes = if knows_size {
+            value
+        } else {
+            value / BUFFERS_PER_MB
+        };
+        return too_large(megabytes, &memory);
     }
     let mut fatal = last_fatal(&printed.stderr)?;
     // "configuration file contains errors" follows the line that names the error.
