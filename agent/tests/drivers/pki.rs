@@ -82,20 +82,18 @@ impl Pki {
             "req", "-new", "-key", &key, "-subj", &subject, "-out", &request,
         ]);
         let (ca, ca_key) = (format!("{issuer}.crt"), format!("{issuer}.key"));
-        let mut args = vec![
-            "x509",
-            "-req",
-            "-in",
-            &request,
-            "-days",
-            "30",
-            "-out",
-            &certificate,
-        ];
-        if issuer == name {
-            args.extend(["-signkey", &key]);
+        // From OpenSSL 3.2 on, only `req -x509v1` still writes version 1.
+        let by_req = extensions.is_empty() && req_has_option("-x509v1");
+        let mut args = if by_req {
+            vec!["req", "-x509v1", "-config", "/dev/null"]
         } else {
-            args.extend(["-CA", &ca, "-CAkey", &ca_key, "-CAcreateserial"]);
+            vec!["x509", "-req", "-CAcreateserial"]
+        };
+        args.extend(["-in", &request, "-days", "30", "-out", &certificate]);
+        if issuer == name {
+            args.extend([if by_req { "-key" } else { "-signkey" }, &key]);
+        } else {
+            args.extend(["-CA", &ca, "-CAkey", &ca_key]);
         }
         let file = format!("{name}.ext");
         if !extensions.is_empty() {
@@ -111,6 +109,12 @@ impl Pki {
         let text: String = parts.iter().map(read).collect();
         std::fs::write(self.certificate(name), text).expect("write");
     }
+}
+
+fn req_has_option(option: &str) -> bool {
+    let help = Command::new("openssl").args(["req", "-help"]).output();
+    let help = help.expect("run openssl");
+    String::from_utf8_lossy(&[help.stdout, help.stderr].concat()).contains(option)
 }
 
 /// The text of a path.
