@@ -27,7 +27,10 @@ pub(super) async fn compare(
     let dir = ctx.data_dir();
     let (mine, _) = disk::on_disk(move || history::newest(&dir)).await??;
     // A member on a later timeline is the normal case after a failover, which a login would prolong.
-    if mine.timeline < theirs.timeline && matches!(upstream, Upstream::Member { .. }) {
+    // But members that were restored to the same target have each created their own timeline there.
+    let follows_failover =
+        mine.timeline < theirs.timeline && matches!(upstream, Upstream::Member { .. });
+    if follows_failover && !begins_at_target(&mine) {
         return None;
     }
     let pairs = beginnings(&mine).zip(beginnings(theirs));
@@ -56,6 +59,21 @@ pub(super) async fn compare(
         }
     });
     Some(())
+}
+
+/// Whether the last line of a history file names a recovery target (PostgreSQL source, `getRecoveryStopReason`).
+fn begins_at_target(history: &TimelineHistory) -> bool {
+    const REASONS: [&str; 4] = [
+        "before ",
+        "after ",
+        "at restore point ",
+        "reached consistency",
+    ];
+    let reason = history
+        .switches
+        .last()
+        .map_or("", |last| last.reason.as_str());
+    REASONS.iter().any(|words| reason.starts_with(words))
 }
 
 /// Marks the timeline of `theirs` that [`compare`] has found to differ, now or earlier.

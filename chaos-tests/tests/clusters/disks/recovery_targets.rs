@@ -161,14 +161,29 @@ mod long {
                 append(member, "data/postgresql.auto.conf", &settings)?;
                 start_by_hand(&cluster, member, "")?;
                 member.sql_until("SELECT pg_is_in_recovery()", "f").await?;
+                // Both timelines have the same number and beginning, but different contents.
+                member
+                    .sql(&format!(
+                        "SET synchronous_commit = local; CREATE TABLE origin AS SELECT '{}'",
+                        member.name
+                    ))
+                    .await?;
                 cluster.pg_ctl(member, &["stop"])?;
+                // Their first records differ only in the time, which is in whole seconds.
+                tokio::time::sleep(std::time::Duration::from_secs(1)).await;
             }
             for member in cluster.members() {
                 member.start()?;
                 cluster.led_by(0).await?;
                 member.sql_until(COUNT, ROWS).await?;
+                let origin = member.sql("TABLE origin").await?;
+                ensure!(origin == "node1", "{origin} follows with its own data");
             }
-            Ok(())
+            // A rewind from a later position can give the right rows by chance.
+            cluster
+                .member(1)?
+                .logs("is another branch with the leader's number")
+                .await
         });
     }
 }
