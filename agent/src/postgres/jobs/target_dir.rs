@@ -167,7 +167,9 @@ mod tests {
         let denied = io::Error::from(io::ErrorKind::PermissionDenied);
         let said = refused(Path::new("/proc/1/nothing"), "global/pg_control", &denied);
         let me = pgdata::user(geteuid());
-        let owner = format!("/proc/1 belongs to root, and this agent runs as {me}: chown");
+        // In a container, the first process need not belong to root.
+        let first = pgdata::user(fs::metadata("/proc/1").expect("there").uid().into());
+        let owner = format!("/proc/1 belongs to {first}, and this agent runs as {me}: chown");
         let mode = "/proc/1 has the mode 0555: chmod";
         assert!(said.starts_with(&owner) || said.starts_with(mode), "{said}");
         let missing = io::Error::from(io::ErrorKind::NotFound);
