@@ -47,6 +47,7 @@ const PLACES: &[(&[&str], &[&str])] = &[
             "shutdown.rs",
             "empty.rs",
             "finished.rs",
+            "reverted.rs",
             "lead/standby_cluster.rs",
         ],
     ),

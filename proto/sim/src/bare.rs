@@ -58,6 +58,6 @@ impl World {
         self.write(n);
         let commit = self.commits.len() - 1;
         self.run_for(within);
-        self.commits[commit].acked
+        self.commits[commit].acked_at.is_some()
     }
 }

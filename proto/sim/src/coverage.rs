@@ -50,6 +50,7 @@ const MARKS: &[(&str, &str)] = &[
     ),
     ("promotion-hangs", "a promotion waited for the archive"),
     ("reload-refused", "a reload was not carried out"),
+    ("disk-reverted", "a disk went back in time"),
     ("wipe", "data was thrown away"),
     (
         "wal-ended",

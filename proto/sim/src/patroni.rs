@@ -5,7 +5,7 @@ use proto::config::Settings;
 use proto::core::decision::Action;
 use proto::core::seen::Task;
 use proto::core::{Decision, Memory, Observation};
-use proto::dcs::{Capabilities, MemberRecord, Op};
+use proto::dcs::{Capabilities, Key, MemberRecord, Op, StatusRecord};
 use proto::ids::Epoch;
 
 pub fn decide(o: &Observation, m: &Memory, s: &Settings) -> (Decision, Memory) {
@@ -16,6 +16,7 @@ pub fn decide(o: &Observation, m: &Memory, s: &Settings) -> (Decision, Memory) {
     if let Some(view) = o.dcs.view.as_mut() {
         (view.record, view.record_garbled) = (None, false);
         view.fences.clear();
+        view.status.confirmed = None;
         // The core would write its key again and again if the capabilities were missing there.
         if let Some(own) = view.members.get_mut(&s.me) {
             let ours = proto::core::judge::protocol::capabilities();
@@ -40,6 +41,7 @@ pub fn decide_as_first_version(o: &Observation, m: &Memory, s: &Settings) -> (De
     s.cluster.failsafe_mode.get_or_insert(false);
     o.heartbeats.clear();
     if let Some(view) = o.dcs.view.as_mut() {
+        view.status.confirmed = None;
         for record in view.record.iter_mut().map(|entry| &mut entry.record) {
             (record.challenge_ms, record.challenger) = (None, None);
             // As a leader, the core needs this field for failsafe mode.
@@ -66,6 +68,7 @@ pub fn decide_as_first_version(o: &Observation, m: &Memory, s: &Settings) -> (De
 }
 
 fn announce(action: &mut Action, capabilities: Option<Capabilities>) {
+    omit_confirmed(action);
     if let Action::Write {
         task: Task::Member,
         txn,
@@ -75,5 +78,23 @@ fn announce(action: &mut Action, capabilities: Option<Capabilities>) {
         let mut record = MemberRecord::parse(value).unwrap();
         record.capabilities = capabilities;
         *value = record.to_value();
+    }
+}
+
+fn omit_confirmed(action: &mut Action) {
+    let Action::Write { txn, .. } = action else {
+        return;
+    };
+    for op in &mut txn.then {
+        if let Op::Put {
+            key: Key::Status,
+            value,
+            ..
+        } = op
+        {
+            let mut status = StatusRecord::parse(value).unwrap();
+            status.confirmed = None;
+            *value = status.to_value();
+        }
     }
 }

@@ -52,7 +52,7 @@ impl World {
             lsn,
             node: n,
             strict: false,
-            acked: false,
+            acked_at: None,
         });
         let commit = self.commits.len() - 1;
         self.commit_is_guarded(n);

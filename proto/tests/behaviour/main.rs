@@ -20,6 +20,7 @@ mod lost_etcd;
 mod member_list;
 mod members;
 mod old_store;
+mod older_data;
 mod open_grant;
 mod owner;
 mod pause;

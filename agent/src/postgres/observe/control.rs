@@ -2,7 +2,7 @@
 
 use crate::clock;
 use crate::postgres::context::PgContext;
-use crate::postgres::pgdata::{controldata, wal_end};
+use crate::postgres::pgdata::{controldata, wal_bound, wal_end};
 use garden_client::disk;
 use proto::core::seen::{ControlData, ControlState, Process};
 use proto::time::MonoTime;
@@ -69,6 +69,26 @@ impl ControlFile {
 
     /// Reads the file again: periodically while PostgreSQL runs, and after every change while it is down.
     pub async fn refresh(&mut self, ctx: &PgContext, server: Server, modified: Option<SystemTime>) {
+        self.read_if_outdated(ctx, server, modified).await;
+        let Some(Reading { data, .. }) = &mut self.reading else {
+            return;
+        };
+        // These are not cached, because a snapshot can have the same control file with less WAL.
+        data.wal_ends_by = None;
+        data.is_backup = false;
+        let stopped = server.process == Process::Gone;
+        if stopped || (server.starting && server.standby) {
+            // After a timeout they stay unknown.
+            let _ = timeout(disk::DISK_LIMIT, wal_bound::add(ctx, data, stopped)).await;
+        }
+    }
+
+    async fn read_if_outdated(
+        &mut self,
+        ctx: &PgContext,
+        server: Server,
+        modified: Option<SystemTime>,
+    ) {
         if let Some(reading) = self
             .reading
             .as_mut()

@@ -88,7 +88,8 @@ SELECT recovering, \
    COALESCE(application_name, '') AS application_name, pg_catalog.host(client_addr) AS client_addr, \
    state, sync_state, sync_priority, write_lsn, flush_lsn, replay_lsn, \
    NOT EXISTS (SELECT FROM pg_catalog.pg_stat_get_activity(r.pid) WHERE wait_event = 'WalSenderMain') \
-     AND sync_priority > 0 AS busy \
+     AND sync_priority > 0 AS busy, \
+   CASE WHEN NOT recovering THEN flush_lsn > pg_catalog.pg_current_wal_flush_lsn() END AS ahead \
    FROM pg_catalog.pg_stat_replication r) s), \
  (SELECT pg_catalog.json_agg(pg_catalog.row_to_json(s))::text FROM (SELECT slot_name, slot_type, \
    database, plugin, active, temporary, xmin IS NOT NULL AS has_xmin, restart_lsn, confirmed_flush_lsn, \
@@ -367,6 +368,7 @@ struct SenderRow {
     flush_lsn: Position,
     replay_lsn: Position,
     busy: Option<bool>,
+    ahead: Option<bool>,
 }
 
 impl From<SenderRow> for WalSender {
@@ -383,6 +385,7 @@ impl From<SenderRow> for WalSender {
             flush_lsn: row.flush_lsn.lsn(),
             replay_lsn: row.replay_lsn.lsn(),
             busy: row.busy.unwrap_or(true),
+            ahead: row.ahead.unwrap_or(false),
         }
     }
 }

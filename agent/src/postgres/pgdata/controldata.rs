@@ -203,6 +203,8 @@ pub fn parse(text: &str) -> Result<Control, ControlError> {
         min_recovery_end: lsn("Minimum recovery ending location")?,
         min_recovery_timeline: timeline("Min recovery ending loc's timeline")?,
         wal_ends_at_minimum: false,
+        wal_ends_by: None,
+        is_backup: false,
         rewindable: checksums != 0 || field("wal_log_hints setting")? == "on",
     };
     let settings = SHARED_SETTINGS
@@ -289,6 +291,8 @@ Data page checksum version:           1
                         4,
                     ),
                     wal_ends_at_minimum: false,
+                    wal_ends_by: None,
+                    is_backup: false,
                     rewindable: true,
                 },
                 settings: {

@@ -1,7 +1,7 @@
 //! Reads the state of the data directory, and maintains the agent's marker and state files in it.
 //!
-//! [`controldata`] reads the control file, [`history`] the timeline history, and `postmaster` the PID file. `wal_end`
-//! and `unreplayed` find where the WAL ends. `state` stores what must survive a restart of the agent.
+//! [`controldata`] reads the control file, [`history`] the timeline history, and `postmaster` the PID file. `wal_end`,
+//! `wal_bound` and `unreplayed` find where the WAL ends. `state` stores what must survive a restart of the agent.
 //!
 //! The synchronous functions block, forever if the disk hangs. Call them through [`on_disk`], which uses another thread
 //! and a timeout.
@@ -21,6 +21,7 @@ pub(super) mod scratch;
 mod state;
 pub(crate) mod unarchived;
 pub(crate) mod unreplayed;
+pub(crate) mod wal_bound;
 pub(crate) mod wal_end;
 
 pub(in crate::postgres) use files::copy_durably;

@@ -19,4 +19,5 @@ mod scripts;
 mod sessions;
 mod stops;
 mod timelines;
+mod wal_bound;
 mod words;

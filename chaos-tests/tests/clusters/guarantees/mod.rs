@@ -3,11 +3,13 @@
 //!
 //! Members are counted from zero, so member 0 is node1, the first leader.
 
+mod backups;
 mod crashes;
 mod divergence;
 mod elections;
 mod failsafe;
 mod lost_etcd;
+mod older_disks;
 mod pause;
 mod requests;
 pub mod steps;

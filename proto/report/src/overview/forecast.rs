@@ -277,6 +277,9 @@ fn barred(verdict: &Verdict) -> Option<String> {
             megabytes(*behind).max(1),
             megabytes(*limit)
         ),
+        Verdict::LacksConfirmed { confirmed } => {
+            format!("it lacks commits that were confirmed up to {confirmed}")
+        }
         Verdict::OldTimeline { cluster, .. } => {
             format!("it has not reached timeline {cluster} of the cluster (check_timeline)")
         }

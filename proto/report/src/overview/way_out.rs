@@ -3,7 +3,7 @@
 use super::{EtcdState, Facts};
 use crate::rest::live::SILENT;
 use proto::config::Tags;
-use proto::core::judge::{election, failsafe, tenure};
+use proto::core::judge::{confirmed, election, failsafe, tenure};
 use proto::dcs::{MemberRecord, Trouble};
 use proto::ids::MemberName;
 
@@ -161,7 +161,9 @@ fn is_complete(facts: &Facts, name: &MemberName, record: &MemberRecord) -> bool 
         report.get("cause").and_then(|cause| cause.as_str())
             == Some(proto::core::reason::Cause::NotLastPrimary.id())
     };
+    let position = record.position().unwrap_or_default();
     election::sync_active(view, config)
+        && confirmed::missing(view, config, record.timeline, position).is_none()
         && view.sync.lists(name)
         && !config.pause
         && !facts.reports.values().flatten().any(doubts)

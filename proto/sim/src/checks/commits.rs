@@ -45,6 +45,9 @@ impl World {
                 Op::Put {
                     key: Key::Leader, ..
                 } => by.into_iter().for_each(|n| self.took_leader_key(n)),
+                Op::Put {
+                    key: Key::Status, ..
+                } if txn.then.len() == 1 => by.into_iter().for_each(|n| self.status_published(n)),
                 Op::Delete(Key::Leader) => self.released(by, "deleted /leader"),
                 Op::Put { .. } | Op::Delete(_) => {}
             }

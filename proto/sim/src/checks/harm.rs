@@ -215,12 +215,13 @@ impl World {
             || self.faults.iter().any(chooses)
             || self.checks.wiped
             || self.checks.restored
+            || self.may_lack_reverted_wal(n)
         {
             return;
         }
         let disk = &self.nodes[n].disk;
         let place = (disk.branch, disk.flush);
-        let last = self.commits.iter().rfind(|c| c.acked);
+        let last = self.commits.iter().rfind(|c| c.acked_at.is_some());
         let lost = last
             .filter(|c| !self.node_holds(n, (c.branch, c.lsn)))
             .map(|c| c.node);

@@ -3,6 +3,7 @@
 mod commits;
 mod harm;
 mod restored;
+mod reverted;
 mod settled;
 mod writes;
 
@@ -72,6 +73,7 @@ pub struct Checks {
     /// The last commit, or the last moment at which none could be expected.
     pub writes_due_from: T,
     harm: harm::Harm,
+    reverted: reverted::Reverted,
     pub clean_claims: u64,
     pub acks: u64,
     pub strict_acks: u64,
@@ -207,6 +209,7 @@ impl World {
     pub fn became_writable(&mut self, n: usize, how: &str) {
         self.nodes[n].pg.writable_since = Some(self.now);
         self.checks.overstayed.remove(&n);
+        self.note_unnoticed_revert(n);
         if self.excused(n) {
             return;
         }
@@ -314,6 +317,7 @@ impl World {
 
     /// S3: a new primary has every commit that was acknowledged synchronously.
     fn holds_everything(&mut self, n: usize) {
+        self.excuse_unpublished_commits(n);
         let disk = &self.nodes[n].disk;
         let lost = self
             .commits
@@ -390,13 +394,13 @@ impl World {
         if !self.net.ok(Plane::Client, n, CLIENT) {
             return;
         }
-        self.commits[commit].acked = true;
+        self.commits[commit].acked_at = Some(self.now);
         self.checks.acks += 1;
         let pause = self.now - std::mem::replace(&mut self.checks.acked_at, self.now);
         self.checks.longest_pause = self.checks.longest_pause.max(pause);
         // Synchronous mode is in effect if both the primary and etcd have it enabled.
         let strict = self.config.is_synchronous() && self.sync_key().is_active();
-        let excused = self.excused(n) || self.overstays(n);
+        let excused = self.excused(n) || self.overstays(n) || self.may_be_confirmed_falsely(n);
         if !strict || self.checks.forgotten || excused || self.is_stranger(n) {
             return;
         }

@@ -23,6 +23,8 @@ pub fn is_clear_cut(kind: Kind) -> bool {
         BackendKilled,
         Joins,
         DiskLost,
+        OlderDisk,
+        OlderData,
         RemoteLost,
         ClusterPromoted,
     ];
@@ -179,6 +181,7 @@ impl World {
             && self.nodes[n].watchdog_failed == 0
             && !self.is_unknown_to_the_leader(n)
             && !self.waits_a_week(n)
+            && !self.may_lack_reverted_wal(n)
             && !(0..self.nodes.len()).any(ahead)
             && has_everything
     }

@@ -40,6 +40,10 @@ impl World {
                 self.after(MS, Ev::AgentStart { n });
             }
             Kind::DiskLost => self.replace_disk(n, begins),
+            Kind::OlderDisk | Kind::OlderData if begins => self.snapshot_disk(n),
+            Kind::OlderDisk => self.revert_machine(n),
+            Kind::OlderData => self.revert_data_directory(n),
+            Kind::StartedByHand if begins => self.start_by_hand(n),
             Kind::ClusterPromoted if begins => self.promote_cluster(),
             Kind::Cloned => self.clone_machine(n, begins),
             Kind::EtcdRestored if begins => self.snapshot = Some(self.store.clone()),

@@ -3,6 +3,7 @@
 mod changes;
 mod effects;
 mod gray;
+mod older_disks;
 
 use super::clock::{MS, SEC, T};
 use super::world::{Ev, World};
@@ -96,6 +97,9 @@ kinds! {
     DiskLost = "a machine returns with an empty disk",
     RemoteLost = "the remote primary is unreachable",
     ClusterPromoted = "a standby cluster is promoted",
+    OlderDisk = "a machine boots from a snapshot of its disk",
+    OlderData = "a data directory is reverted under its agent",
+    StartedByHand = "a stopped primary is started by hand in pause",
 }
 
 impl Kind {

@@ -27,7 +27,7 @@ pub struct Commit {
     /// The commit must not be lost: it was acknowledged in synchronous mode, or was visible to clients that may read
     /// only replicated commits.
     pub strict: bool,
-    pub acked: bool,
+    pub acked_at: Option<T>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -114,6 +114,8 @@ impl World {
             wal_ends_at_minimum: standby
                 && disk.flush <= min_recovery_end
                 && !self.has(Mutation::WalEndUnread),
+            wal_ends_by: (!standby && !self.nodes[n].pg.lives()).then_some(Lsn(disk.flush)),
+            is_backup: false,
             rewindable: true,
         }
     }
@@ -213,7 +215,29 @@ impl World {
                 .to_owned();
             }
         }
-        rows.into_iter().map(|(_, row)| row).collect()
+        let rows = rows.into_iter().map(|(_, row)| row);
+        rows.chain((0..self.nodes.len()).filter_map(|m| self.sender_of_a_standby_ahead(n, m)))
+            .collect()
+    }
+
+    /// A standby with more WAL of the same timeline number connects, and keeps reporting its own position.
+    fn sender_of_a_standby_ahead(&self, primary: usize, standby: usize) -> Option<WalSender> {
+        let (ours, theirs) = (&self.nodes[primary], &self.nodes[standby]);
+        let is_ahead = theirs.disk.replay > ours.disk.flush
+            && ours.pg.writable()
+            && theirs.pg.run == Run::Running
+            && theirs.pg.in_recovery
+            && self.branches[theirs.disk.branch].tli == self.branches[ours.disk.branch].tli
+            && self.source(standby, &theirs.pg.upstream) == Some(primary);
+        is_ahead.then(|| WalSender {
+            application_name: self.names[standby].to_string(),
+            state: "streaming".into(),
+            sync_state: "sync".into(),
+            flush_lsn: Lsn(theirs.disk.replay),
+            replay_lsn: Lsn(theirs.disk.replay),
+            ahead: true,
+            ..WalSender::default()
+        })
     }
 
     pub fn since_writable(&self, n: usize) -> std::time::Duration {

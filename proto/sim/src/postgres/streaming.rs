@@ -151,7 +151,12 @@ impl World {
             let alike =
                 twin.is_some_and(|t| t != branch && self.history(branch) == self.history(t));
             self.checks.twins |= alike
-                && (!self.checks.by_hand.is_empty() || self.checks.wiped || self.checks.restored);
+                && match self.was_reverted(source) {
+                    true => replay <= theirs.1 && self.announced(source),
+                    false => {
+                        !self.checks.by_hand.is_empty() || self.checks.wiped || self.checks.restored
+                    }
+                };
             // After an archived segment the standby requests the next one, which the source refuses before any report.
             if self.nodes[n].disk.restored_to != replay {
                 self.says_more_than_is_there(n, source);

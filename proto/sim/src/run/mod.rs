@@ -1,6 +1,7 @@
 //! Runs one seed: a healthy cluster, then faults, then a period without faults in which the cluster must recover.
 
 mod conditions;
+mod older_disks;
 mod plan;
 pub mod presets;
 mod shape;
@@ -251,7 +252,16 @@ fn more_patience(world: &World, plan: &Plan) -> T {
     let changed = (longer + u64::from(plan.has(Kind::Ttl))) * 2 * ttl;
     // Guarantee S2x: members wait for `ttl` after `/record` was deleted.
     let deleted = u64::from(plan.has(Kind::RecordDeleted) || plan.has(Kind::RecordGarbled)) * ttl;
-    deleted + refused + failing + birth + changed + late + 2 * u64::from(plan.shape.backoff) * SEC
+    // An operator may have to accept the older data.
+    let reverted = u64::from(plan.has_older_disks()) * 30 * SEC;
+    reverted
+        + deleted
+        + refused
+        + failing
+        + birth
+        + changed
+        + late
+        + 2 * u64::from(plan.shape.backoff) * SEC
 }
 
 /// L5: in failsafe mode, an outage of etcd alone must not stop the primary.
@@ -306,6 +316,12 @@ fn settle(world: &mut World, plan: &Plan) {
             world.operator_names_the_best();
         }
         if leader_since.is_none() && looks_again && no_member_is_eligible(world, plan) {
+            world.operator_names_the_best();
+        }
+        // The members get the time to elect a wrong one first.
+        let has_waited = took % (30 * SEC) == 20 * SEC;
+        if has_waited && world.primary().is_none() && world.reverted_disks_leave_no_candidate() {
+            world.accept_reverted_commits();
             world.operator_names_the_best();
         }
         if leader_since.is_none() && took == 5 * SEC {

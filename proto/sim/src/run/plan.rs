@@ -278,6 +278,8 @@ fn rules_out(one: Kind, other: Kind) -> bool {
 /// Whether the guarantees of this kind of cluster cover the fault. Other faults are left out.
 fn fits(kind: Kind, shape: &Shape) -> bool {
     match kind {
+        // These are added to a finished plan: see `with_older_disks`.
+        Kind::OlderDisk | Kind::OlderData | Kind::StartedByHand => false,
         Kind::RemoteLost | Kind::ClusterPromoted => shape.is_standby_cluster(),
         // The simulated operator repairs these faults only in a cluster that has a primary.
         Kind::EtcdWiped | Kind::EtcdRestored | Kind::PromotedByHand | Kind::SyncMode

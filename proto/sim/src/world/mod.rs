@@ -42,6 +42,8 @@ pub struct Node {
     pub armed_last: Option<Epoch>,
     pub pg: Pg,
     pub disk: Disk,
+    /// What the disk will be reverted to.
+    pub snapshot: Option<Box<Disk>>,
     deferred: Vec<Ev>,
     pub slow_until: T,
     pub slow_reload_until: T,
@@ -102,6 +104,7 @@ impl Node {
             armed_last: None,
             pg: Pg::new(),
             disk: Disk::empty(),
+            snapshot: None,
             deferred: Vec::new(),
             slow_until: 0,
             slow_reload_until: 0,

@@ -8,6 +8,7 @@ mod hold;
 mod large;
 mod leftovers;
 mod mutations;
+mod older_disks;
 mod random;
 mod scenarios;
 mod settings;

@@ -6,7 +6,7 @@
 //! after so many failures. `SIM_MUTATION=Name` puts a known mistake in, to see how soon chance finds it.
 //! `SIM_EACH=1` prints the primary stops and failovers of each schedule. `SIM_DEFECT=words` replaces the random faults
 //! by those of a known defect. `SIM_STEP=k` runs only every k-th seed. `SIM_LIKE=n` gives every schedule the faults of
-//! seed n, so that only the timing varies.
+//! seed n, so that only the timing varies. `SIM_OLDER_DISKS=k` reverts disks in one of k schedules, or with 0 in none.
 
 use sim::effort::{is_quick, number, threads};
 use sim::mutation::Mutation;
@@ -19,6 +19,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 const DEFAULT_RUNS: u64 = 2_000;
 const QUICK_RUNS: u64 = 200;
+
+const OLDER_DISKS_ONE_IN: u64 = 6;
 
 /// Enough to reach every rule.
 const LONG_RUNS: u64 = 200_000;
@@ -35,6 +37,8 @@ struct Total {
     promotions: u64,
     acks: u64,
     strict: u64,
+    /// The schedules that have ended without a leader, or got one only from an operator.
+    leaderless: u64,
     time: u64,
     reached: BTreeMap<&'static str, u64>,
     failures: BTreeMap<u64, String>,
@@ -51,6 +55,7 @@ impl Total {
         self.promotions += more.promotions;
         self.acks += more.acks;
         self.strict += more.strict;
+        self.leaderless += more.leaderless;
         self.time += more.time;
         for (what, count) in more.reached {
             *self.reached.entry(what).or_default() += count;
@@ -81,6 +86,9 @@ impl Total {
         self.acks += outcome.acks;
         self.strict += outcome.strict_acks;
         self.time += outcome.time;
+        let by_operator = outcome.reached("operator-names-candidate")
+            || outcome.reached("operator-follows-advice");
+        self.leaderless += u64::from(outcome.leader.is_none() || by_operator);
         outcome.trace.add_to(&mut self.reached);
         for defect in defects::OPEN.iter().filter(|d| outcome.reached(d.name)) {
             self.known.entry(defect.name).or_default().push(seed);
@@ -110,6 +118,7 @@ fn plan_of(seed: u64) -> Plan {
         seed,
         mutation,
         ..Plan::of_seed(number("SIM_LIKE").unwrap_or(seed))
+            .with_older_disks(number("SIM_OLDER_DISKS").unwrap_or(OLDER_DISKS_ONE_IN))
     }
 }
 
@@ -167,6 +176,10 @@ fn report(total: &Total, took: Duration) {
         count("primary-stopped"),
         count("primary-stopped-by-agent"),
         total.promotions
+    );
+    println!(
+        "{} schedules ended without a leader, or needed an operator to name one",
+        total.leaderless
     );
     print!("{}", coverage::table(&total.reached));
     for defect in defects::OPEN {

@@ -34,6 +34,10 @@ pub fn without_leader(
     };
     let mut after = view.clone();
     (after.leader, after.failover) = (None, None);
+    if leader.is_some() {
+        // While there are writes, the members' positions may simply be older than the leader's.
+        after.status.confirmed = None;
+    }
     let decides = |(name, record): (&&MemberName, &&MemberRecord)| {
         let verdict = election::stand(&Race {
             me: name,

@@ -44,7 +44,13 @@ pub struct Claimant<'a> {
 /// Chooses the next timeline for the member that holds the lock.
 pub fn claim(view: &ClusterView, by: &Claimant<'_>) -> Claim {
     let standing = view.claimed_timeline();
-    let unused = |claim: &&TimelineClaim| claim.member == *by.me && claim.timeline > by.timeline;
+    // A disk that went back in time does not show that its member has used the number.
+    let used = view
+        .history
+        .cluster_timeline()
+        .unwrap_or_default()
+        .max(by.timeline);
+    let unused = |claim: &&TimelineClaim| claim.member == *by.me && claim.timeline > used;
     if let Some(ours) = standing.filter(unused) {
         return Claim::Above(Timeline(ours.timeline.0.saturating_sub(1)));
     }

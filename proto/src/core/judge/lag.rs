@@ -87,6 +87,9 @@ pub fn replicated(view: &ClusterView, config: &ClusterConfig, sample: &SqlSample
         .map(|sender| sender.flush_lsn)
         .chain(earlier)
         .min();
+    // Without a quorum each listed standby has the confirmed position, unless its disk went back in time.
+    let confirmed = super::confirmed::published(view, config).filter(|_| view.sync.quorum == 0);
+    let lowest = lowest.map(|lsn| confirmed.map_or(lsn, |point| point.lsn.max(lsn)));
     lowest.filter(|lsn| sample.flush_lsn.bytes_ahead_of(*lsn) > config.maximum_lag_on_failover)
 }
 

@@ -1,6 +1,7 @@
 //! Pure functions that interpret the observed facts. They order no actions.
 
 pub mod cascade;
+pub mod confirmed;
 pub mod cut_offs;
 pub mod election;
 pub mod exposure;

@@ -165,7 +165,7 @@ pub fn is_replicated(sample: &SqlSample, position: Lsn) -> bool {
             let mut names = parsed.names.iter();
             names.any(|named| named == "*" || named.eq_ignore_ascii_case(name))
         };
-        let senders = sample.wal_senders.iter();
+        let senders = sample.wal_senders.iter().filter(|sender| !sender.ahead);
         let have = senders.filter(|w| is_named(&w.application_name) && w.flush_lsn >= position);
         have.count() >= usize::try_from(parsed.count).unwrap_or(usize::MAX)
     })

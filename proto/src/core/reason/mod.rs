@@ -93,11 +93,13 @@ impl Reason {
     pub fn cause(&self) -> Option<Cause> {
         match self {
             Self::NotAllowed { cause, .. } | Self::Diverged { cause, .. } => *cause,
+            Self::OlderData { .. } => Some(Cause::LacksCommits),
             Self::NotBest { verdict } => match verdict {
                 Verdict::NotSynchronous => Some(Cause::NotSynchronous),
                 Verdict::NotInFailsafe => Some(Cause::NotInFailsafe),
                 Verdict::Lagging { .. } => Some(Cause::Lagging),
                 Verdict::OldTimeline { .. } | Verdict::Diverged => Some(Cause::OldTimeline),
+                Verdict::LacksConfirmed { .. } => Some(Cause::LacksCommits),
                 Verdict::NotEnoughVotes { .. } => Some(Cause::NotEnoughVotes),
                 _ => None,
             },
@@ -206,6 +208,8 @@ reasons! {
     ReleasedForPrePromote { why: String } = "release-pre-promote", "released leader key voluntarily: the pre_promote script failed: {why}";
     /// `watchdog.mode` is `required`, and the device does not work.
     ReleasedForWatchdog = "release-watchdog", "released leader key voluntarily: the watchdog is required and cannot be used";
+    /// The data directory lacks WAL that the cluster has written, as after a revert to a snapshot. The member does not run a primary on it, and gives up the lock.
+    OlderData { reached: String } = "older-data", "not leading: the cluster has reached {reached}, and this data directory lacks a part of that WAL";
     /// The lock is given up, so that another member can take over.
     Releasing = "releasing", "giving up the leader key";
     /// The cluster is paused, and the leader's PostgreSQL was stopped or demoted by hand.

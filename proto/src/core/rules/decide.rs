@@ -7,13 +7,13 @@
 
 use super::context::Context;
 use super::lead::{promotion, recovered};
-use super::steps::{archive, by_hand, expiry, remember, withdraw};
+use super::steps::{archive, by_hand, expiry, older_data, remember, withdraw};
 use super::steps::{
     claim, doubt, epochs, fence, outdated, release, stalls, standing, stop, upstream,
 };
 use super::{
     down, empty, finished, follow, give_way, handover, health, hold, housekeeping, inherit, lead,
-    lease_goal, preparation, race, rejoin, requests, shutdown,
+    lease_goal, preparation, race, rejoin, requests, reverted, shutdown,
 };
 use crate::config::Settings;
 use crate::core::decision::{Action, Decision, LeaseGoal, LogLevel, Standing};
@@ -46,6 +46,7 @@ pub fn decide(o: &Observation, memory: &Memory, s: &Settings) -> (Decision, Memo
     epochs::note_epoch(&mut cx);
     outdated::take_note(&mut cx);
     by_hand::take_note(&mut cx);
+    older_data::take_note(&mut cx);
     claim::note_listing(&mut cx);
     stalls::take_note(&mut cx);
     health::take_note(&mut cx);
@@ -177,7 +178,7 @@ fn by_local_state(cx: &mut Context) -> Reason {
     if cx.memory.bootstrap.made {
         return empty::finish_bootstrap(cx);
     }
-    if let Some(reason) = foreign_system(cx) {
+    if let Some(reason) = foreign_system(cx).or_else(|| reverted::decide(cx)) {
         return reason;
     }
     if cx.lock == Lock::Inherited {

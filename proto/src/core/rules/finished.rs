@@ -126,6 +126,7 @@ fn copied(cx: &mut Context, finished: &Finished) {
             cx.memory.bootstrap.made |= std::mem::take(&mut cx.memory.bootstrap.making) && is_first;
             cx.memory.is_up(PgRole::Replica);
             cx.memory.rejoin.cloned();
+            cx.memory.own_wal.forget_fork();
             cx.callback("on_start", PgRole::Replica);
         }
         JobEnd::Cancelled if cx.seen.postgres.awaits_approval => {}
@@ -304,6 +305,7 @@ fn promoted(cx: &mut Context, finished: &Finished) {
         JobEnd::Done | JobEnd::StillStarting => {
             cx.memory.is_up(PgRole::Primary);
             cx.memory.candidacy.promotion_ended(true);
+            cx.memory.own_wal.forget_fork();
             cx.memory.rejoin = Rejoin::default();
             cx.callback("on_role_change", PgRole::Primary);
         }

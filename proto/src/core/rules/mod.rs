@@ -29,6 +29,7 @@ mod give_way;
 mod lead;
 mod lease_goal;
 mod race;
+mod reverted;
 
 // A leader keeps leading while it prepares its shutdown.
 mod shutdown;

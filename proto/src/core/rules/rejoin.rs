@@ -1,7 +1,7 @@
 //! Rejoining a leader. [`remedy`] decides what happens to the data directory; this module carries it out.
 
 use super::context::Context;
-use super::steps::{archive, by_hand, outdated, peers, stop, upstream, withdraw};
+use super::steps::{archive, by_hand, older_data, outdated, peers, stop, upstream, withdraw};
 use crate::core::decision::{Action, LogLevel};
 use crate::core::judge::lag;
 use crate::core::judge::remedy::{self, Remedy, divergence};
@@ -64,7 +64,7 @@ pub fn watch_the_stream(cx: &mut Context, leader: &MemberName, sample: &SqlSampl
     }
 }
 
-/// Guarantee L2: a rewound standby accepts connections only after it has streamed the rest of its
+/// Guarantee L2: a rewound standby or a base backup accepts connections only after it has streamed the rest of its
 /// source's WAL. If that source is gone, or none was known at the start, the standby is stopped, so
 /// that it is compared with the leader and started again. So is a server whose control file shows a
 /// divergence during its start, which may never end.
@@ -75,10 +75,14 @@ pub fn start_needs_another_source(cx: &mut Context, since: MonoTime) -> Option<R
     let (postgres, Lock::Other(leader)) = (&cx.seen.postgres, cx.lock.clone()) else {
         return None;
     };
-    let lacks_wal = postgres.control.as_ref()?.wal_ends_at_minimum;
+    let control = postgres.control.as_ref()?;
+    let lacks_wal = control.wal_ends_at_minimum;
     let diverged = cx.settings.cluster.standby_cluster.is_none()
         && divergence::noted(postgres, &cx.view()?.history).is_some();
-    if !(lacks_wal || diverged) || postgres.sql != Sql::Rejecting || cx.paused() {
+    if !(lacks_wal || control.is_backup || diverged)
+        || postgres.sql != Sql::Rejecting
+        || cx.paused()
+    {
         return None;
     }
     let target = upstream::target(cx, &leader);
@@ -96,12 +100,12 @@ pub fn start_needs_another_source(cx: &mut Context, since: MonoTime) -> Option<R
         cx.wake_in(ANSWER_LIMIT);
         return None;
     };
-    if !lacks_wal
-        && !matches!(
-            divergence::check(postgres, lineage),
-            divergence::Divergence::Need { .. }
-        )
-    {
+    let restart_helps = match divergence::check(postgres, lineage) {
+        divergence::Divergence::Need { .. } => true,
+        divergence::Divergence::Same => lacks_wal || control.is_backup,
+        divergence::Divergence::Unknown { .. } => lacks_wal,
+    };
+    if !restart_helps {
         return None;
     }
     if let Some(cut_off_epoch) = postgres.cut_off_epoch {
@@ -131,6 +135,7 @@ pub fn remedy(cx: &mut Context, lineage: Option<&Lineage>) -> Remedy {
         local: &cx.seen.postgres,
         lineage,
         leads: matches!(cx.lock, Lock::Mine(_)),
+        forked: older_data::is_forked(cx),
     };
     remedy::remedy(&facts, &mut cx.memory.rejoin)
 }

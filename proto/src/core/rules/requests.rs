@@ -145,6 +145,15 @@ pub fn refuse_what_waits(cx: &mut Context, reason: &Reason) {
     }
 }
 
+/// Responds to a restart request that will not be carried out.
+pub fn refuse_restart(cx: &mut Context, id: u64, why: String) {
+    done(
+        cx,
+        OperatorRequest::Restart(id),
+        RequestOutcome::Refused(why),
+    );
+}
+
 fn done(cx: &mut Context, request: OperatorRequest, outcome: RequestOutcome) {
     match request {
         OperatorRequest::Restart(id) => {
@@ -194,11 +203,7 @@ pub fn requested_restart(cx: &mut Context) -> Option<Reason> {
         Some(_) if is_late(cx, cx.memory.requests.restart) && !is_preparing(cx) => return None,
         Some(request) => {
             if let Err(why) = prepared(cx, request.now)? {
-                done(
-                    cx,
-                    OperatorRequest::Restart(request.id),
-                    RequestOutcome::Refused(why),
-                );
+                refuse_restart(cx, request.id, why);
                 return None;
             }
             (request.timeout, Some(request.id))

@@ -227,6 +227,9 @@ pub struct WalSender {
     /// The process is not sleeping in its main loop, so it may be releasing commits by outdated settings.
     #[serde(default)]
     pub busy: bool,
+    /// The standby reports more WAL than this primary has flushed, so that WAL is not this server's.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ahead: bool,
 }
 
 /// A row of `pg_replication_slots`.
@@ -283,8 +286,23 @@ pub struct ControlData {
     /// server is stopped or starting; during a start it may be outdated.
     #[serde(default)]
     pub wal_ends_at_minimum: bool,
+    /// An upper bound for the end of the WAL in `pg_wal`. It is read for a stopped primary, and for a base backup that is
+    /// stopped or starting. `None` otherwise, or if the WAL cannot be read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wal_ends_by: Option<Lsn>,
+    /// The directory is a base backup whose recovery has not reached the end of the backup yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_backup: bool,
     /// `wal_log_hints setting` is on, or data pages have checksums: `pg_rewind` can work.
     pub rewindable: bool,
+}
+
+impl ControlData {
+    /// The newest timeline that the file shows. Until the first checkpoint after a switch, only the minimum recovery
+    /// point has it.
+    pub fn last_timeline(&self) -> Timeline {
+        self.timeline.max(self.min_recovery_timeline)
+    }
 }
 
 /// `Database cluster state` of `pg_controldata`.

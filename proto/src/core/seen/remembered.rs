@@ -31,6 +31,9 @@ pub struct Remembered {
     /// The local timeline, if a promotion by hand has created it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub by_hand: Option<Timeline>,
+    /// The local timeline, if this server has run as its primary after losing a part of it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub forked: Option<Timeline>,
 }
 
 impl Remembered {

@@ -2,7 +2,7 @@
 
 use super::{lsn, object};
 use crate::ids::{LeaseId, Revision, SystemId};
-use crate::wal::Lsn;
+use crate::wal::{Lsn, Timeline};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
@@ -85,6 +85,39 @@ impl ConfigRecord {
     }
 }
 
+/// A position in the WAL of one database system.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WalPoint {
+    /// The system identifier. Positions from before a `pg_upgrade` say nothing about the new data.
+    pub system: SystemId,
+    /// The timeline.
+    pub timeline: Timeline,
+    /// The position on that timeline.
+    pub lsn: Lsn,
+}
+
+impl WalPoint {
+    fn parse(value: &Value) -> Option<Self> {
+        let map = value.as_object()?;
+        Some(Self {
+            system: SystemId::parse(map.get("system")?.as_str()?)?,
+            timeline: Timeline(u32::try_from(map.get("timeline")?.as_u64()?).ok()?),
+            lsn: lsn(map, "lsn")?,
+        })
+    }
+
+    /// The identifier is text, because many JSON tools round a number of that size.
+    fn to_value(self) -> Value {
+        json!({"system": self.system.to_string(), "timeline": self.timeline, "lsn": self.lsn})
+    }
+}
+
+impl std::fmt::Display for WalPoint {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} on timeline {}", self.lsn, self.timeline)
+    }
+}
+
 /// `/status`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StatusRecord {
@@ -96,6 +129,9 @@ pub struct StatusRecord {
     /// `maximum_lag_on_failover` behind `optime`, as in a bulk load.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replicated: Option<Lsn>,
+    /// In synchronous mode, the position up to which commits are known to have been confirmed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub confirmed: Option<WalPoint>,
     /// The WAL position of each replication slot on the leader.
     pub slots: BTreeMap<String, u64>,
     /// The replication slots of members that are kept even if the member's key has expired.
@@ -135,6 +171,7 @@ impl StatusRecord {
             present: true,
             optime: lsn(&map, "optime"),
             replicated: lsn(&map, "garden_replicated"),
+            confirmed: map.get("garden_confirmed").and_then(WalPoint::parse),
             slots,
             retain_slots,
         })
@@ -146,6 +183,9 @@ impl StatusRecord {
         map.insert("optime".into(), json!(self.optime.unwrap_or_default().0));
         if let Some(lsn) = self.replicated {
             map.insert("garden_replicated".into(), json!(lsn.0));
+        }
+        if let Some(point) = self.confirmed {
+            map.insert("garden_confirmed".into(), point.to_value());
         }
         if !self.slots.is_empty() {
             map.insert("slots".into(), json!(self.slots));

@@ -18,7 +18,7 @@ pub use verdict::Verdict;
 
 use super::protocol::all_ours;
 use super::remedy::divergence;
-use super::{failsafe, lag};
+use super::{confirmed, failsafe, lag};
 use crate::config::{ClusterConfig, SyncMode, Tags};
 use crate::core::seen::{LastLocked, PeerAnswer, PeerStatus};
 use crate::dcs::{ClusterView, FailoverRecord};
@@ -131,6 +131,17 @@ pub fn barred(
     not_counted_on(view, config, name)
         .or_else(|| lagging(view, config, position))
         .or_else(|| old_timeline(view, config, Some(timeline)))
+        .or_else(|| lacks_confirmed(view, config, Some(timeline), position))
+}
+
+fn lacks_confirmed(
+    view: &ClusterView,
+    config: &ClusterConfig,
+    timeline: Option<Timeline>,
+    position: Lsn,
+) -> Option<Verdict> {
+    confirmed::missing(view, config, timeline, position)
+        .map(|confirmed| Verdict::LacksConfirmed { confirmed })
 }
 
 /// Disqualifies a member that the last leader did not list in `/failsafe` or `/sync`.
@@ -252,6 +263,14 @@ pub fn stand(race: &Race<'_>) -> Verdict {
 /// # Errors
 /// Why it may not.
 pub fn elect(race: &Race<'_>) -> Result<Elected, Verdict> {
+    let elected = by_names_and_votes(race)?;
+    match lacks_confirmed(race.view, race.config, race.timeline, race.position) {
+        Some(verdict) if elected.proof != Proof::Operator => Err(verdict),
+        _ => Ok(elected),
+    }
+}
+
+fn by_names_and_votes(race: &Race<'_>) -> Result<Elected, Verdict> {
     let Race {
         me, view, config, ..
     } = *race;

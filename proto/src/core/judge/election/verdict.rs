@@ -1,5 +1,6 @@
 //! The result of an election for one member: whether it may take the leader lock, and why.
 
+use crate::dcs::WalPoint;
 use crate::ids::MemberName;
 use crate::wal::{Lsn, Timeline};
 use serde::{Deserialize, Serialize};
@@ -26,6 +27,11 @@ pub enum Verdict {
         behind: u64,
         /// `maximum_lag_on_failover`, in bytes.
         limit: u64,
+    },
+    /// The member lacks WAL that is known to have been confirmed.
+    LacksConfirmed {
+        /// The position in `/status`.
+        confirmed: WalPoint,
     },
     /// `check_timeline`: the member is on an older timeline than the cluster was.
     OldTimeline {
@@ -133,6 +139,9 @@ impl std::fmt::Display for Verdict {
                     f,
                     "I am {behind} bytes behind, more than the {limit} that are allowed"
                 )
+            }
+            Self::LacksConfirmed { confirmed } => {
+                write!(f, "I lack commits that were confirmed up to {confirmed}")
             }
             Self::OldTimeline { mine, cluster } => match mine {
                 Some(mine) => write!(

@@ -56,6 +56,8 @@ pub struct RejoinFacts<'a> {
     pub lineage: Option<&'a Lineage>,
     /// This member is the leader of a standby cluster, and `lineage` is that of the remote primary.
     pub leads: bool,
+    /// See [`OwnWal::forked`](crate::core::seen::OwnWal::forked).
+    pub forked: bool,
 }
 
 /// Chooses how this member rejoins the leader. The result of the timeline comparison is cached in `rejoin`.
@@ -78,6 +80,10 @@ pub fn remedy(facts: &RejoinFacts<'_>, rejoin: &mut Rejoin) -> Remedy {
             Trouble::RewindFailed | Trouble::Diverged => "pg_rewind did not end on it".to_owned(),
         };
         return copy_or_keep(settings, trouble, why);
+    }
+    if facts.forked {
+        let why = "this server has run as a primary on older data, and pg_rewind cannot find where that WAL begins";
+        return copy_or_keep(settings, Trouble::Diverged, why.into());
     }
     match rejoin.state() {
         RewindState::Initial | RewindState::NotNeeded | RewindState::Done => Remedy::Stream,

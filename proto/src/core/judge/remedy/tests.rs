@@ -67,6 +67,7 @@ fn of(
         local,
         lineage,
         leads: false,
+        forked: false,
     };
     let mut rejoin = Rejoin::in_state(state);
     remedy(&facts, &mut rejoin)
@@ -171,6 +172,7 @@ fn comparisons_and_failed_rewinds_are_remembered() {
         local: &local,
         lineage: None,
         leads: false,
+        forked: false,
     };
     let mut rejoin = Rejoin::default();
     rejoin.doubt();

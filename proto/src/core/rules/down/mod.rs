@@ -4,9 +4,8 @@ pub mod closed;
 mod upgraded;
 
 use super::context::Context;
-use super::steps::{configure, fence, release, upstream};
+use super::steps::{configure, fence, older_data, outdated, peers, release, upstream};
 use super::{handover, inherit, rejoin, requests};
-use crate::core::decision::{Action, OperatorRequest, RequestOutcome};
 use crate::core::judge::tenure::{Lock, Tenure};
 use crate::core::reason::Reason;
 use crate::core::rules::steps::upstream::Source;
@@ -57,6 +56,12 @@ fn paused(cx: &mut Context) -> Reason {
     if let Some(reason) = requested_restart(cx) {
         return reason;
     }
+    if cx.lock == Lock::Free
+        && outdated::is_named(cx)
+        && older_data::missing_on_disk(cx, None).is_some()
+    {
+        return start_alone(cx);
+    }
     if let Lock::Other(leader) = cx.lock.clone() {
         if let Some(reason) = requests::requested_reinit(cx, &leader) {
             return reason;
@@ -84,18 +89,37 @@ fn requested_restart(cx: &mut Context) -> Option<Reason> {
     }
     let failover = cx.view().and_then(|view| view.failover.as_ref());
     let is_due = failover.is_some_and(|request| request.scheduled_at.is_none());
-    if cx.seen.postgres.signal_file || (cx.lock == Lock::Free && !is_due) {
+    if cx.seen.postgres.signal_file {
         return requests::requested_restart(cx);
     }
-    let id = request.id;
-    cx.memory.requests.restart_done = Some(id);
-    cx.push(Action::Answer {
-        request: OperatorRequest::Restart(id),
-        outcome: RequestOutcome::Refused(
-            "it would start as a primary while another member may lead; resume first".into(),
-        ),
-    });
+    if cx.lock == Lock::Free && !is_due {
+        return restart_as_primary(cx, request.id);
+    }
+    let why = "it would start as a primary while another member may lead; resume first";
+    requests::refuse_restart(cx, request.id, why.into());
     None
+}
+
+/// Disks are usually reverted in pause. The standbys show that even if the last position has not reached etcd.
+fn restart_as_primary(cx: &mut Context, id: u64) -> Option<Reason> {
+    let asked_at = cx.memory.requests.restart?.since;
+    let round = peers::once(cx, &peers::present(cx), asked_at).filter(peers::Round::is_complete);
+    if round.is_none() || cx.seen.postgres.sql_at < asked_at {
+        cx.probe(Duration::from_millis(100));
+        return Some(Reason::PausedDown);
+    }
+    let Some(reached) = older_data::missing_on_disk(cx, round.as_ref()) else {
+        return requests::requested_restart(cx);
+    };
+    let (scope, me) = (&cx.settings.scope, &cx.settings.me);
+    let why = format!(
+        "PostgreSQL is started as a standby, because its data is older than the cluster's, which has reached {reached}. \
+         To give up the later commits, run `gardenctl failover {scope} --candidate {me}`. To keep them, resume"
+    );
+    requests::refuse_restart(cx, id, why);
+    release::leftover(cx);
+    upstream::start(cx, Source::Outside);
+    Some(older_data::reason(reached))
 }
 
 fn too_early(cx: &mut Context) -> Option<Reason> {
@@ -147,6 +171,10 @@ fn start_leader(cx: &mut Context, tenure: &Tenure) -> Reason {
     if !in_place {
         upstream::start(cx, Source::Nobody);
         return Reason::StartForPromotion;
+    }
+    if let Some(reached) = older_data::missing_on_disk(cx, None) {
+        release::report_demotion(cx);
+        return release::begin(cx, None, older_data::reason(reached));
     }
     // The watchdog is checked as before a promotion. In pause the watchdog is not used.
     if cx.seen.watchdog_failed && !cx.paused() {

@@ -9,8 +9,9 @@ mod own_slots;
 use super::context::Context;
 use super::steps::outdated;
 use super::steps::remember;
-use super::steps::{claim, epochs, fence, withdraw};
+use super::steps::{claim, epochs, fence, older_data, withdraw};
 use crate::core::decision::{Action, LogLevel};
+use crate::core::judge::standby_names::is_replicated;
 use crate::core::judge::tenure::Lock;
 use crate::core::judge::{failsafe, history, lag, protocol, slots, sync, tenure, transactions};
 use crate::core::seen::{DataDir, Led, Session, SqlSample, StoredGrant, Task, TaskResult};
@@ -21,9 +22,8 @@ use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Standbys copy a logical slot only when `/status` has it, so a new slot is published after this
-/// delay instead of `loop_wait`.
-const NEW_SLOT_DELAY: Duration = Duration::from_secs(1);
+/// What the standbys need soon is written to `/status` after this delay instead of `loop_wait`.
+const URGENT_STATUS_DELAY: Duration = Duration::from_secs(1);
 
 pub fn housekeeping(cx: &mut Context) {
     log_garbled(cx);
@@ -36,8 +36,9 @@ pub fn housekeeping(cx: &mut Context) {
         cx.memory.housekeeping.failsafe_members = Arc::new(failsafe.members.clone());
     }
     let leaves = cx.seen.requests.shutdown && cx.memory.preparation.is_none();
-    // Guarantee S8: a server of another system may hold the lock in pause, but does not speak for the cluster.
-    let speaks = cx.keep_leading && cx.foreign_system().is_none();
+    // Guarantees S3, S8: a server with older data or of another system may hold the lock in pause, but does not speak for the cluster.
+    let speaks =
+        cx.keep_leading && cx.foreign_system().is_none() && older_data::missing(cx).is_none();
     if matches!(cx.lock, Lock::Mine(_)) && speaks && !leaves {
         leader_keys(cx);
     }
@@ -258,8 +259,14 @@ fn status(cx: &mut Context, sample: &SqlSample) {
     let Some(optime) = lag::position(sample).some() else {
         return;
     };
-    let every = match slots::has_unpublished(&cx.slot_input(view, sample)) {
-        true => NEW_SLOT_DELAY,
+    let confirmed = older_data::to_publish(cx);
+    // A standby that has disconnected may return with an older disk.
+    let is_at_risk = confirmed != view.status.confirmed
+        && confirmed.is_some_and(|point| !is_replicated(sample, point.lsn));
+    // Standbys copy a logical slot only when `/status` has it.
+    let has_new_slot = slots::has_unpublished(&cx.slot_input(view, sample));
+    let every = match is_at_risk || has_new_slot {
+        true => URGENT_STATUS_DELAY,
         false => cx.settings.cluster.timing.loop_wait(),
     };
     let written = cx.memory.housekeeping.status_written;
@@ -277,6 +284,7 @@ fn status(cx: &mut Context, sample: &SqlSample) {
         present: true,
         optime: Some(optime),
         replicated: lag::replicated(view, &cx.settings.cluster, sample),
+        confirmed,
         slots: slots::status_slots(&cx.slot_input(view, sample)),
         retain_slots,
     };

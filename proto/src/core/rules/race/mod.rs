@@ -8,7 +8,7 @@ use self::unattended::{streams_from_last_leader, unattended, unattended_primary}
 use super::context::Context;
 use super::handover;
 use super::steps::claim::{Admitted, Complete, Excluded};
-use super::steps::{by_hand, claim, doubt, fence, outdated, peers};
+use super::steps::{by_hand, claim, doubt, fence, older_data, outdated, peers};
 use crate::config::Tags;
 use crate::core::decision::LogLevel;
 use crate::core::judge::election::{Elected, Proof, Race, Verdict};
@@ -54,7 +54,14 @@ pub fn decide(cx: &mut Context) -> Reason {
             cx.memory.leading.note_request(named);
         }
         if !named {
-            return unattended(cx, sample, since).unwrap_or(Reason::PausedFree);
+            // A standby that merely lags is no news in pause.
+            let was_primary = cx.memory.leading.last_primary() && !sample.lower_bound;
+            let older = older_data::missing(cx)
+                .filter(|_| was_primary)
+                .map(older_data::reason);
+            return unattended(cx, sample, since)
+                .or(older)
+                .unwrap_or(Reason::PausedFree);
         }
     }
     let excluded = Excluded::lock_is_free(cx).ok_or(Reason::WaitLeader);

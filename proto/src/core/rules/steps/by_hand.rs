@@ -44,9 +44,8 @@ fn as_primary(cx: &Context) -> Option<Timeline> {
         return sample.timeline.filter(|_| !sample.in_recovery);
     }
     let control = cx.seen.postgres.control.as_ref()?;
-    // Until the first checkpoint after a promotion, only the minimum recovery point has the new timeline.
     (control.state.is_of_a_primary() && cx.is_down() && !cx.seen.postgres.signal_file)
-        .then(|| control.timeline.max(control.min_recovery_timeline))
+        .then(|| control.last_timeline())
 }
 
 /// Whether etcd shows that this member has not reserved the timeline.

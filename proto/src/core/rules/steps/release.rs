@@ -1,6 +1,6 @@
 //! Giving leadership up.
 
-use super::{peers, stop, successor};
+use super::{older_data, outdated, peers, stop, successor};
 use crate::core::judge::tenure::Lock;
 use crate::core::judge::transactions;
 use crate::core::reason::Reason;
@@ -106,6 +106,18 @@ fn heirs(cx: &Context) -> Vec<String> {
     }
 }
 
+/// Releases a `/record` that is left from before this machine was reverted. Otherwise the member would seem to lead
+/// until its keys expire, and could not be named in a failover. The local PostgreSQL must be unable to write.
+pub fn leftover(cx: &mut Context) {
+    let record = cx.view().and_then(|view| view.record.as_ref());
+    // Guarantee S1: a record with our name and another address may belong to a copy of this member that still leads.
+    let was_written_here =
+        record.is_some_and(|entry| entry.record.api_url.as_ref() == Some(&cx.settings.api_url));
+    if cx.lock == Lock::Free && was_written_here && !cx.may_write() && outdated::knows_cluster(cx) {
+        order(cx, None);
+    }
+}
+
 /// Releases the leader lock. The local PostgreSQL must already be unable to write.
 pub fn order(cx: &mut Context, shutdown: Option<(Timeline, Lsn)>) {
     let Some(view) = cx.view().filter(|_| cx.seen.dcs.confirmed) else {
@@ -116,7 +128,10 @@ pub fn order(cx: &mut Context, shutdown: Option<(Timeline, Lsn)>) {
             e.record.owner == cx.settings.me && e.record.state == RecordState::Held
         });
     if ours {
-        let mut txn = transactions::release(view, cx.settings, shutdown);
+        // After a clean shutdown the release writes `/status`, which the next election reads.
+        let mut current = view.clone();
+        current.status.confirmed = older_data::to_publish(cx);
+        let mut txn = transactions::release(&current, cx.settings, shutdown);
         let heirs = heirs(cx);
         if !heirs.is_empty() {
             let value = SyncRecord::value(&cx.settings.me, &heirs, 0);

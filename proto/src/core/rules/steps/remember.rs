@@ -17,10 +17,15 @@ pub fn to_store(cx: &mut Context) -> Option<Box<Remembered>> {
     }
     // This needs no etcd, and cannot wait for it: the evidence is gone once the server runs as a standby.
     let by_hand = cx.memory.by_hand;
-    if let Some(known) = cx.remembered().filter(|known| known.by_hand != by_hand) {
+    let forked = cx.memory.own_wal.forked();
+    if let Some(known) = cx
+        .remembered()
+        .filter(|known| known.by_hand != by_hand || known.forked != forked)
+    {
         cx.memory.etcd.stored = None;
         return Some(Box::new(Remembered {
             by_hand,
+            forked,
             ..known.clone()
         }));
     }
@@ -63,6 +68,7 @@ fn from_etcd(cx: &mut Context) -> Option<Box<Remembered>> {
         sync: view.sync.clone(),
         writable: cx.settings.cluster.standby_cluster.is_none(),
         by_hand: cx.memory.by_hand,
+        forked: cx.memory.own_wal.forked(),
     };
     let is_stored = before == Some(&now);
     cx.memory.etcd.stored = is_stored.then_some(view.revision);

@@ -29,7 +29,7 @@ pub fn stop_for(cx: &mut Context, why: StopReason, mode: StopMode, reason: Reaso
     reason
 }
 
-/// Stops a server whose data directory is gone or will not be kept.
+/// Stops a server whose data directory is gone, went back in time or will not be kept.
 pub fn abort(cx: &mut Context, why: StopReason) {
     cx.start(Job::Stop {
         mode: StopMode::Immediate,

@@ -12,6 +12,7 @@ mod handover;
 mod hold;
 mod housekeeping;
 mod leading;
+mod own_wal;
 mod preparation;
 mod promotion;
 mod race;
@@ -32,6 +33,7 @@ pub use handover::{Handover, LeaderRequest, Refusal};
 pub use hold::{ClientHold, HoldAttempt, HoldStep, OpenHold};
 pub use housekeeping::{Checkpoint, Housekeeping};
 pub use leading::{Leading, Recovered, SteppingDown};
+pub use own_wal::OwnWal;
 pub use preparation::{Checkpoints, Preparation};
 pub use promotion::{Candidacy, Promotion};
 pub use race::Race;
@@ -79,6 +81,9 @@ pub struct Memory {
     /// The local timeline, if a promotion by hand has created it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by_hand: Option<Timeline>,
+    /// What shows that the local disk went back in time.
+    #[serde(default, skip_serializing_if = "OwnWal::is_empty")]
+    pub own_wal: OwnWal,
     /// When the last decision was made without confirmed etcd keys, unless the leader was heard since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub without_etcd_at: Option<MonoTime>,

@@ -244,6 +244,9 @@ fn compare(local: &LocalPostgres, lineage: &Lineage) -> Divergence {
             why: Diverged::SameNumber { timeline: mine },
         };
     }
+    if backup_ends_by(local).is_some_and(|end| lineage.history.contains(mine, end)) {
+        return Divergence::Same;
+    }
     if mine == leader {
         return if matches!(end, LocalEnd::Crashed { .. }) {
             unknown(Unclear::Unclean)
@@ -265,6 +268,14 @@ fn compare(local: &LocalPostgres, lineage: &Lineage) -> Divergence {
             (found, ..) => found,
         },
     }
+}
+
+/// The bound for the WAL of a base backup. Its control file is that of a running server, and it may accept no
+/// connection before it has streamed the rest of the backup's WAL.
+fn backup_ends_by(local: &LocalPostgres) -> Option<Lsn> {
+    let control = local.control.as_ref()?;
+    let applies = control.is_backup && !matches!(local.sql, Sql::Sample(_));
+    applies.then_some(control.wal_ends_by?.max(control.min_recovery_end))
 }
 
 fn ends_at_minimum(local: &LocalPostgres) -> bool {

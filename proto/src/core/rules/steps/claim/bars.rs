@@ -3,7 +3,7 @@
 use crate::core::judge::{election::Verdict, failsafe, protocol};
 use crate::core::reason::{Cause, Reason};
 use crate::core::rules::context::Context;
-use crate::core::rules::steps::{epochs, outdated};
+use crate::core::rules::steps::{epochs, older_data, outdated};
 use crate::core::seen::StoredGrant;
 use crate::dcs::ClusterView;
 use crate::dcs::RecordState;
@@ -69,6 +69,15 @@ pub fn locked_out(cx: &mut Context) -> Option<Reason> {
     cx.sample()?
         .locked_out
         .then(|| not_allowed("PostgreSQL rejects the agent's login"))
+}
+
+/// Guarantee S3: the position of a server that has written on older data proves nothing in an election.
+pub fn forked(cx: &mut Context) -> Option<Reason> {
+    let is_chosen = outdated::is_named(cx) && cx.request().is_some_and(|r| !r.is_switchover());
+    if is_chosen || !older_data::is_forked(cx) {
+        return None;
+    }
+    older_data::missing(cx).map(older_data::reason)
 }
 
 pub fn failed_lately(cx: &mut Context) -> Option<Reason> {

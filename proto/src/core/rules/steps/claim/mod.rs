@@ -8,15 +8,16 @@ pub use bars::{granted_until, not_allowed, note_listing};
 pub use evidence::{Complete, Excluded};
 
 use self::evidence::Exclusion;
-use super::{epochs, fence, outdated};
+use super::{epochs, fence, older_data, outdated};
 use crate::config::SyncMode;
 use crate::core::decision::LogLevel;
+use crate::core::judge::election::Proof;
 use crate::core::judge::tenure::Lock;
-use crate::core::judge::{sync, transactions};
+use crate::core::judge::{confirmed, lag, sync, transactions};
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
 use crate::core::seen::{Session, Task};
-use crate::dcs::{ClusterView, Key, Op, SyncRecord, Txn};
+use crate::dcs::{ClusterView, Key, Op, StatusRecord, SyncRecord, Txn};
 
 type Bar = fn(&mut Context) -> Option<Reason>;
 
@@ -39,10 +40,11 @@ pub fn admit(cx: &mut Context, Excluded(why): Excluded) -> Result<Admitted, Reas
     }
     let needs_no_wait = cx.paused() || why == Exclusion::Operator;
     // Each condition, and whether this claim is exempt from it.
-    let table: [(Bar, bool); 11] = [
+    let table: [(Bar, bool); 12] = [
         (bars::failed_lately, false),
         (bars::tagged, false),
         (bars::locked_out, false),
+        (bars::forked, false),
         // Nothing is fenced in pause.
         (bars::cannot_fence, cx.paused()),
         // This applies in pause, too, because a leader without etcd does not know of the pause.
@@ -76,7 +78,8 @@ impl Admitted {
         let Some((view, session)) = view.zip(cx.seen.dcs.session) else {
             return;
         };
-        let txn = match self.0 {
+        let gives_up = older_data::missing(cx).filter(|_| *proof == Proof::Operator);
+        let mut txn = match self.0 {
             Exclusion::NewCluster(system) => {
                 // Our own `/initialize` key may have expired with an earlier etcd lease.
                 let claimed = view.initialize.is_some();
@@ -88,12 +91,24 @@ impl Admitted {
                 reattach(cx, view, &session)
             }
             Exclusion::LockFree | Exclusion::Operator | Exclusion::Ourselves => {
-                Some(free_lock(cx, view))
+                Some(free_lock(cx, view, gives_up.is_some()))
             }
         };
+        // A position that has not bound this claim must not bind the leader later, as when the mode is switched on again.
+        let is_void = gives_up.is_some()
+            || confirmed::published(view, &cx.settings.cluster) != view.status.confirmed;
+        if is_void && let Some(txn) = &mut txn {
+            txn.then.push(without_confirmed(cx, view));
+        }
         if let Some(txn) = txn
             && cx.write(Task::Lock, txn)
         {
+            if let Some(point) = gives_up {
+                let text = format!(
+                    "taking over as requested, although commits were confirmed up to {point}: those that this member lacks are lost"
+                );
+                cx.log(LogLevel::Warning, text);
+            }
             cx.log(
                 LogLevel::Debug,
                 format!("claiming the leader lock: {proof}"),
@@ -114,7 +129,17 @@ fn reattach(cx: &mut Context, view: &ClusterView, session: &Session) -> Option<T
     transactions::inherit(view, cx.settings).filter(|_| fence::within(cx, session))
 }
 
-fn free_lock(cx: &Context, view: &ClusterView) -> Txn {
+fn without_confirmed(cx: &Context, view: &ClusterView) -> Op {
+    let status = StatusRecord {
+        optime: lag::local_position(&cx.seen.postgres).or(view.status.optime),
+        replicated: None,
+        confirmed: None,
+        ..view.status.clone()
+    };
+    Op::put(Key::Status, status.to_value())
+}
+
+fn free_lock(cx: &Context, view: &ClusterView, gives_up_commits: bool) -> Txn {
     let claimant = epochs::claimant(cx);
     let mut txn = transactions::claim(view, &claimant);
     let strict = cx.settings.cluster.synchronous_mode_strict;
@@ -122,6 +147,8 @@ fn free_lock(cx: &Context, view: &ClusterView) -> Txn {
         // Guarantee S3: empty a restored `/sync`. Its standbys may lack commits, and would be
         // trusted again in the new epoch.
         _ if view.sync.is_active() && outdated::is_outdated(cx) => Some(Vec::new()),
+        // The listed standbys may be ahead of us, and would confirm commits that they lack.
+        _ if gives_up_commits => Some(Vec::new()),
         // `/sync` must name us before the promotion anyway. Writing it with the lock saves a round trip.
         SyncMode::On => Some(sync::pre_promotion(view, &cx.settings.me, strict).standbys),
         SyncMode::Off | SyncMode::Quorum => None,

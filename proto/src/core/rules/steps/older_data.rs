@@ -1,0 +1,198 @@
+//! Guarantee S3: notices that the local data directory went back in time, and keeps the position by which the other
+//! members notice that of theirs.
+//!
+//! The worst case: intact data is mistaken for older data. A stopped primary then takes part in an election instead of
+//! starting in place, and a running one is replaced and must be reinitialized.
+
+use super::by_hand;
+use super::peers::Round;
+use crate::core::judge::{confirmed, lag};
+use crate::core::reason::Reason;
+use crate::core::rules::context::Context;
+use crate::core::seen::{DataDir, SqlSample};
+use crate::dcs::WalPoint;
+use crate::wal::{Lsn, Timeline};
+
+/// Updates [`Memory::own_wal`](crate::core::seen::Memory::own_wal). Runs before the rules in every decision.
+pub fn take_note(cx: &mut Context) {
+    keep_fork(cx);
+    if !cx.settings.cluster.is_synchronous() || cx.sample().is_some_and(|s| s.in_recovery) {
+        cx.memory.own_wal.forget_confirmed();
+    }
+    let (Some(sample), Some(end)) = (cx.sample(), primary_end(cx)) else {
+        return;
+    };
+    if has_forked(cx, sample, end) {
+        cx.memory.own_wal.note_fork(end.timeline);
+    }
+    if cx.tenure().is_none() || is_forked(cx) {
+        return;
+    }
+    cx.memory.own_wal.note_flushed(end);
+    if let Some(lsn) = confirmed_now(cx, sample) {
+        cx.memory.own_wal.note_confirmed(WalPoint { lsn, ..end });
+    }
+}
+
+/// See [`OwnWal::forked`](crate::core::seen::OwnWal::forked).
+pub fn is_forked(cx: &Context) -> bool {
+    cx.memory.own_wal.forked().is_some()
+}
+
+/// A fork is remembered, also by the next agent, until the data directory is replaced or promoted.
+fn keep_fork(cx: &mut Context) {
+    let has_just_started = cx.memory.began == Some(cx.seen.now);
+    if has_just_started && let Some(timeline) = cx.remembered().and_then(|known| known.forked) {
+        cx.memory.own_wal.note_fork(timeline);
+    }
+    let Some(forked) = cx.memory.own_wal.forked() else {
+        return;
+    };
+    let dir = &cx.seen.postgres.data_dir;
+    let is_promoted = primary_end(cx).is_some_and(|end| end.timeline != forked);
+    if *dir == DataDir::Empty || dir.abandoned() || is_promoted {
+        cx.memory.own_wal.forget_fork();
+    } else {
+        // No comparison of positions may connect this server to a leader.
+        cx.memory.rejoin.compared(true);
+    }
+}
+
+fn primary_end(cx: &Context) -> Option<WalPoint> {
+    let sample = cx.sample().filter(|sample| !sample.in_recovery)?;
+    Some(WalPoint {
+        system: cx.seen.postgres.control.as_ref()?.system_id,
+        timeline: sample.timeline?,
+        lsn: sample.flush_lsn.some()?,
+    })
+}
+
+fn is_of_our_data(cx: &Context, point: &WalPoint) -> bool {
+    let control = cx.seen.postgres.control.as_ref();
+    control.is_none_or(|control| control.system_id == point.system)
+}
+
+fn published(cx: &Context) -> Option<WalPoint> {
+    confirmed::published(cx.view()?, &cx.settings.cluster).filter(|point| is_of_our_data(cx, point))
+}
+
+/// Whether this synchronous primary is writing a part of its timeline for the second time.
+fn has_forked(cx: &Context, sample: &SqlSample, end: WalPoint) -> bool {
+    let (Some(view), Some(confirmed)) = (cx.view(), published(cx)) else {
+        return false;
+    };
+    // Just after a promotion, a standby may have flushed an incomplete record that we have discarded. It replays none.
+    let senders = sample.wal_senders.iter();
+    let mut ahead = senders.filter(|sender| sender.ahead && sender.replay_lsn > end.lsn);
+    let standby_is_ahead = ahead.any(|sender| {
+        let name = sender.application_name.as_str().into();
+        view.sync.lists(&name)
+            && view
+                .member(&name)
+                .is_some_and(|member| member.timeline == sample.timeline)
+    });
+    let mut reached = [confirmed].into_iter().chain(cx.memory.own_wal.flushed());
+    // A promotion by hand can repeat the number of a timeline.
+    !by_hand::applies(cx) && (standby_is_ahead || reached.any(|point| is_beyond(point, end)))
+}
+
+fn is_beyond(point: WalPoint, end: WalPoint) -> bool {
+    point.system == end.system && point.timeline == end.timeline && point.lsn > end.lsn
+}
+
+fn confirmed_now(cx: &Context, sample: &SqlSample) -> Option<Lsn> {
+    if !cx.settings.cluster.is_synchronous() {
+        return None;
+    }
+    let lsn = confirmed::of_primary(cx.view()?, sample)?;
+    // A standby that has not passed the switch point still reports the previous timeline.
+    let begins = match &cx.seen.postgres.history {
+        _ if sample.timeline == Some(Timeline::FIRST) => Lsn::NONE,
+        Some((history, _)) if Some(history.timeline) == sample.timeline => {
+            history.switches.last()?.switch
+        }
+        _ => return None,
+    };
+    (lsn > begins).then_some(lsn)
+}
+
+/// The confirmed position that the leader writes to `/status`. It never decreases.
+pub fn to_publish(cx: &Context) -> Option<WalPoint> {
+    let own = cx
+        .memory
+        .own_wal
+        .confirmed()
+        .filter(|point| is_of_our_data(cx, point));
+    own.into_iter()
+        .chain(published(cx))
+        .max_by_key(|point| (point.timeline, point.lsn))
+}
+
+/// The confirmed position, if the running server does not have it.
+pub fn missing(cx: &Context) -> Option<WalPoint> {
+    let point = published(cx)?;
+    let sample = cx.sample()?;
+    if is_forked(cx) {
+        return Some(point);
+    }
+    // A primary on a later timeline has been promoted, as a leader or by an operator who has restored a backup.
+    if !sample.in_recovery && sample.timeline > Some(point.timeline) {
+        return None;
+    }
+    confirmed::missing(
+        cx.view()?,
+        &cx.settings.cluster,
+        sample.timeline,
+        lag::position(sample),
+    )
+}
+
+/// A position that the cluster has reached and the stopped primary lacks. A start in place would write other WAL at the
+/// same positions, which the standbys could not distinguish from theirs. That also applies to asynchronous commits.
+pub fn missing_on_disk(cx: &Context, peers: Option<&Round>) -> Option<WalPoint> {
+    let view = cx.view()?;
+    let control = cx.seen.postgres.control.as_ref()?;
+    // During an upgrade by hand, the keys and the standbys still describe the old data.
+    if view.initialize.as_ref()?.system()? != control.system_id {
+        return None;
+    }
+    let timeline = control.last_timeline();
+    if let Some(point) = published(cx).filter(|point| is_forked(cx) || point.timeline > timeline) {
+        return Some(point);
+    }
+    let at = |lsn| WalPoint {
+        system: control.system_id,
+        timeline,
+        lsn,
+    };
+    let end = at(control.wal_ends_by?);
+    let left_at = view
+        .history
+        .lines
+        .iter()
+        .find(|line| line.timeline >= timeline);
+    // `optime` has no timeline of its own.
+    let is_current = timeline == view.history.cluster_timeline().unwrap_or(Timeline::FIRST);
+    let in_etcd = match is_current {
+        true => view.status.optime,
+        false => left_at.map(|line| line.lsn),
+    };
+    let on_standbys = peers
+        .into_iter()
+        .flat_map(|round| round.answers().values())
+        .filter_map(|answer| answer.status.as_ref())
+        .filter(|status| status.timeline == Some(timeline) && !status.is_primary && !status.by_hand)
+        .map(|status| status.position);
+    let reported = on_standbys.chain(in_etcd).max().map(at);
+    let mut reached = [reported, cx.memory.own_wal.flushed(), published(cx)]
+        .into_iter()
+        .flatten();
+    reached.find(|point| is_beyond(*point, end))
+}
+
+/// The reason to report for a position that this member lacks.
+pub fn reason(reached: WalPoint) -> Reason {
+    Reason::OlderData {
+        reached: reached.to_string(),
+    }
+}

@@ -1,0 +1,70 @@
+//! What this agent has seen of the WAL that its own server has written.
+
+use crate::dcs::WalPoint;
+use crate::wal::Timeline;
+use serde::{Deserialize, Serialize};
+
+/// The positions that the local primary has reached. They outlast a stop of PostgreSQL, and never decrease on one
+/// timeline.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct OwnWal {
+    flushed: Option<WalPoint>,
+    confirmed: Option<WalPoint>,
+    forked: Option<Timeline>,
+}
+
+fn advance(known: &mut Option<WalPoint>, seen: WalPoint) {
+    let is_later = |known: &WalPoint| {
+        known.system == seen.system && known.timeline == seen.timeline && known.lsn > seen.lsn
+    };
+    *known = known.filter(is_later).or(Some(seen));
+}
+
+impl OwnWal {
+    /// Whether nothing is known.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// The highest position that the primary has flushed.
+    pub fn flushed(&self) -> Option<WalPoint> {
+        self.flushed
+    }
+
+    /// The highest position that its synchronous standbys have confirmed.
+    pub fn confirmed(&self) -> Option<WalPoint> {
+        self.confirmed
+    }
+
+    /// The timeline on which the server has run as a primary after losing a part of it. Its WAL then differs from that
+    /// of other members at the same positions, and nothing in PostgreSQL shows that.
+    pub fn forked(&self) -> Option<Timeline> {
+        self.forked
+    }
+
+    /// Notes a position that the primary has flushed.
+    pub fn note_flushed(&mut self, point: WalPoint) {
+        advance(&mut self.flushed, point);
+    }
+
+    /// Notes a position that the synchronous standbys have confirmed.
+    pub fn note_confirmed(&mut self, point: WalPoint) {
+        advance(&mut self.confirmed, point);
+    }
+
+    /// The server is no synchronous primary any more, so it has nothing to publish.
+    pub fn forget_confirmed(&mut self) {
+        self.confirmed = None;
+    }
+
+    /// Sets [`Self::forked`].
+    pub fn note_fork(&mut self, timeline: Timeline) {
+        self.forked = Some(timeline);
+    }
+
+    /// The data directory was replaced, or has left the timeline.
+    pub fn forget_fork(&mut self) {
+        self.forked = None;
+    }
+}
