@@ -90,8 +90,20 @@ fn a_former_primary_is_not_started_as_a_second_one_in_pause() {
         .key("failover", Some(r#"{"leader":"node2","member":"node1"}"#));
     let (decision, _) = handed_over.decide();
     assert!(decision.actions.iter().any(refused), "{decision:?}");
-    // Without a leader it starts as a primary and then takes the lock.
-    let (rule, job) = former.key("leader", None).job();
+    // Without a leader it first asks whether a standby has more WAL. It starts as a primary even if none responds.
+    let alone = former.key("leader", None);
+    assert_eq!(alone.job(), ("paused-down".to_owned(), None));
+    let asked = alone.with(|scene| {
+        scene.o.postgres.sql_at = NOW;
+        for name in ["node1", "node3"] {
+            let silent = PeerAnswer {
+                asked_at: NOW,
+                ..PeerAnswer::default()
+            };
+            scene.o.peers.insert(name.into(), silent);
+        }
+    });
+    let (rule, job) = asked.job();
     assert_eq!(rule, "restart");
     assert!(matches!(job, Some(Job::Restart { .. })), "{job:?}");
 }

@@ -318,12 +318,7 @@ fn settle(world: &mut World, plan: &Plan) {
         if leader_since.is_none() && looks_again && no_member_is_eligible(world, plan) {
             world.operator_names_the_best();
         }
-        // The members get the time to elect a wrong one first.
-        let has_waited = took % (30 * SEC) == 20 * SEC;
-        if has_waited && world.primary().is_none() && world.reverted_disks_leave_no_candidate() {
-            world.accept_reverted_commits();
-            world.operator_names_the_best();
-        }
+        accept_older_data(world, took);
         if leader_since.is_none() && took == 5 * SEC {
             world.operator_removes_reserved_history();
         }
@@ -348,6 +343,16 @@ fn settle(world: &mut World, plan: &Plan) {
         }
     }
     count_failovers(world, plan);
+}
+
+/// The operator names a leader if reverted disks have left none. `took` is the time since the faults have ended.
+fn accept_older_data(world: &mut World, took: T) {
+    // The members get the time to elect a wrong one first.
+    let has_waited = took % (30 * SEC) == 20 * SEC;
+    if has_waited && world.primary().is_none() && world.reverted_disks_leave_no_candidate() {
+        world.accept_reverted_commits();
+        world.operator_names_the_best();
+    }
 }
 
 /// Whether only an operator can promote any of the members that have data.

@@ -131,13 +131,15 @@ mod tests {
 
     #[test]
     fn the_position_binds_only_the_synchronous_cluster_that_has_published_it() {
-        let value = r#"{"optime":90,"garden_confirmed":{"system":"7","timeline":2,"lsn":80}}"#;
+        let value = r#"{"optime":90,"garden_confirmed":{"system":"7000000000000000007","timeline":2,"lsn":80}}"#;
         let status = StatusRecord::parse(value).expect("a status");
         assert_eq!(status.to_value(), value);
-        let lacks = |system, synchronous: bool, timeline, end| {
+        let lacks = |system: u64, synchronous: bool, timeline, end| {
             let view = ClusterView {
                 status: status.clone(),
-                initialize: Some(Initialize::System(SystemId(system))),
+                initialize: Some(Initialize::System(SystemId(
+                    7_000_000_000_000_000_000 + system,
+                ))),
                 ..ClusterView::default()
             };
             let dynamic = [("synchronous_mode".to_owned(), synchronous.into())];

@@ -92,6 +92,7 @@ pub const ABOUT_RULES: &[(&str, &str)] = &[
         "release-watchdog",
         "Repair watchdog.device, or set watchdog.mode to automatic, then run `gardenctl reload {scope} {member}`",
     ),
+    ("older-data", Cause::LacksCommits.advice()),
     (
         "release-pause",
         "Start PostgreSQL here as the primary, or run `gardenctl resume {scope}`, and a member takes over",

@@ -27,7 +27,7 @@ macro_rules! causes {
             }
 
             /// What to do, without a full stop. `{scope}` and `{member}` stand for the cluster and the member.
-            pub fn advice(self) -> &'static str {
+            pub const fn advice(self) -> &'static str {
                 match self { $(Self::$variant => $advice,)+ }
             }
         }
@@ -104,7 +104,7 @@ causes! {
         "Start a member with more WAL. If there is none, `gardenctl failover {scope} --candidate {member}` promotes this \
          member, and the commits that it lacks are lost";
     LacksCommits = "lacks-commits", "This member lacks acknowledged commits, as after a revert of its disk to a snapshot.",
-        "Start a member that has them, and end a pause. To continue with the older data instead, run `gardenctl failover \
+        "Start a member that has all commits, and resume a paused cluster. To continue with the older data instead, run `gardenctl failover \
          {scope} --candidate {member}`; the later commits are then lost";
     OldTimeline = "old-timeline", "There is no leader, and this member is on an old timeline.",
         "Start a member on the newer timeline. If there is none, `gardenctl failover {scope} --candidate {member}` promotes \

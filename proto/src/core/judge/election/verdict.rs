@@ -134,22 +134,14 @@ impl std::fmt::Display for Verdict {
             Self::NotInFailsafe => f.write_str("I am not named in the failsafe key"),
             Self::NotSynchronous => f.write_str("I am not named in the sync key"),
             Self::Paused => f.write_str("the cluster is paused"),
-            Self::Lagging { behind, limit } => {
-                write!(
-                    f,
-                    "I am {behind} bytes behind, more than the {limit} that are allowed"
-                )
-            }
+            Self::Lagging { behind, limit } => write!(
+                f,
+                "I am {behind} bytes behind, more than the {limit} that are allowed"
+            ),
             Self::LacksConfirmed { confirmed } => {
                 write!(f, "I lack commits that were confirmed up to {confirmed}")
             }
-            Self::OldTimeline { mine, cluster } => match mine {
-                Some(mine) => write!(
-                    f,
-                    "my timeline {mine} is older than the cluster's {cluster}"
-                ),
-                None => write!(f, "my timeline is not known, the cluster's is {cluster}"),
-            },
+            Self::OldTimeline { mine, cluster } => f.write_str(&old_timeline(*mine, *cluster)),
             Self::PeerIsPrimary { peer } => write!(f, "{peer} is running as a primary"),
             Self::PeerAhead { peer, .. } => {
                 write!(f, "Wal position of {peer} is ahead of my wal position")
@@ -186,11 +178,11 @@ impl std::fmt::Display for Verdict {
             Self::NotEnoughVotes { have, need } => {
                 // A member that is not a voter needs one more vote.
                 let more = i64::from(*have < 0);
+                let have = have + more;
+                let need = i64::from(*need) + more;
                 write!(
                     f,
-                    "only {} of {} other voters confirmed my position",
-                    have + more,
-                    i64::from(*need) + more
+                    "only {have} of {need} other voters confirmed my position"
                 )
             }
             Self::LeaveTo { candidate } => write!(f, "{candidate} is the candidate of the request"),
@@ -198,5 +190,12 @@ impl std::fmt::Display for Verdict {
                 f.write_str("a switchover away from this member was requested")
             }
         }
+    }
+}
+
+fn old_timeline(mine: Option<Timeline>, cluster: Timeline) -> String {
+    match mine {
+        Some(mine) => format!("my timeline {mine} is older than the cluster's {cluster}"),
+        None => format!("my timeline is not known, the cluster's is {cluster}"),
     }
 }
