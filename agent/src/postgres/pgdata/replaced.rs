@@ -6,12 +6,17 @@
 use super::{UNFINISHED_FILE, mark_unfinished, read_postmaster_pid};
 use garden_guardian::directory::DirectoryId;
 use proto::core::seen::LeftoverKind;
+use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
 /// Whether `postmaster` was started with the path `dir`, but works in another directory than that path now leads to.
 /// `false` if that is unknown. Does blocking I/O.
 pub(crate) fn is_under(postmaster: i32, dir: &Path) -> bool {
-    let cwd = PathBuf::from(format!("/proc/{postmaster}/cwd"));
+    // A new postmaster changes its directory, and all checks must see the same one.
+    let Ok(held) = std::fs::File::open(format!("/proc/{postmaster}/cwd")) else {
+        return false;
+    };
+    let cwd = PathBuf::from(format!("/proc/self/fd/{}", held.as_raw_fd()));
     let (Ok(used), Ok(named)) = (DirectoryId::of(&cwd), DirectoryId::of(dir)) else {
         return false;
     };
@@ -50,4 +55,28 @@ pub(crate) fn mark(dir: &Path) -> std::io::Result<()> {
         return Ok(());
     }
     mark_unfinished(dir, &text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A new postmaster enters its directory, where a crash has left `postmaster.pid`.
+    #[test]
+    fn a_process_that_enters_the_directory_during_the_check_is_not_under_it() {
+        let temp = tempfile::tempdir().expect("a directory");
+        let dir = temp.path();
+        let mut process = std::process::Command::new("sh")
+            .args(["-c", r#"while cd "$0"; do cd /; done"#])
+            .arg(dir)
+            .spawn()
+            .expect("a shell");
+        let pid = process.id().cast_signed();
+        let text = format!("{pid}\n{}\n", dir.display());
+        std::fs::write(dir.join("postmaster.pid"), text).expect("write");
+        let mistakes = (0..20_000).filter(|_| is_under(pid, dir)).count();
+        process.kill().expect("kill");
+        process.wait().expect("wait");
+        assert_eq!(mistakes, 0);
+    }
 }
