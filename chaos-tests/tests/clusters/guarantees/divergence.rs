@@ -53,7 +53,7 @@ fn a_switchover_waits_for_a_slow_rewind() {
     });
 }
 
-fn with_archive() -> Value {
+pub(super) fn with_archive() -> Value {
     // The history file is late, as with a remote archive.
     let archive = "$HOME/../node1/archive";
     let store = format!(

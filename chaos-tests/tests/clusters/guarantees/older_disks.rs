@@ -225,6 +225,22 @@ fn an_operator_keeps_the_data_of_a_primary_that_was_reverted_in_pause() {
 }
 
 #[test]
+fn a_primary_that_was_reverted_in_pause_does_not_replay_the_archive() {
+    scene(2, super::divergence::with_archive(), async |scene| {
+        let leader = scene.member(0)?;
+        scene.cluster.ctl_ok(&["pause", "--wait"]).await?;
+        snapshot(leader)?;
+        scene.migrate(1).await?;
+        // A clean shutdown archives all WAL.
+        scene.cluster.pg_ctl(leader, &["stop"])?;
+        leader.logs("PAUSE: PostgreSQL is not running").await?;
+        revert(leader)?;
+        scene.restart_gives_a_standby().await?;
+        scene.keep_older_data().await
+    });
+}
+
+#[test]
 fn an_asynchronous_primary_does_not_restart_on_older_data_either() {
     scene(2, json!({}), async |scene| {
         let leader = scene.member(0)?;
@@ -238,6 +254,7 @@ fn an_asynchronous_primary_does_not_restart_on_older_data_either() {
             .await?;
         revert(leader)?;
         scene.restart_gives_a_standby().await?;
+        scene.explains("lacks a part of that WAL").await?;
         scene.cluster.ctl_ok(&["resume"]).await?;
         scene.recovers_without_loss().await
     });

@@ -78,7 +78,7 @@ pub const ABOUT_RULES: &[(&str, &str)] = &[
     ),
     (
         "paused-down",
-        "Start PostgreSQL manually, or run `gardenctl resume {scope}`, and the agent starts it",
+        "Run `gardenctl restart {scope} {member}` or `gardenctl resume {scope}`, and the agent starts it",
     ),
     (
         "promotion-stuck",

@@ -86,7 +86,7 @@ impl Receipt {
             Basis::CleanShutdown | Basis::Rejoined | Basis::Counted
                 if self.state() == State::Lost =>
             {
-                String::from("members have discarded WAL of different primaries")
+                String::from("the members have discarded different WAL")
             }
             Basis::CleanShutdown => format!("{old} shut down cleanly, and {new} had all its WAL"),
             Basis::Rejoined => format!("{old} is back, and had no WAL that {new} lacked"),

@@ -58,8 +58,11 @@ fn paused(cx: &mut Context) -> Reason {
     }
     if cx.lock == Lock::Free
         && outdated::is_named(cx)
-        && older_data::missing_on_disk(cx, None).is_some()
+        && let Some(reached) = older_data::missing_on_disk(cx, None)
     {
+        if !cx.seen.postgres.signal_file {
+            older_data::await_choice(cx, reached);
+        }
         return start_alone(cx);
     }
     if let Lock::Other(leader) = cx.lock.clone() {
@@ -118,6 +121,7 @@ fn restart_as_primary(cx: &mut Context, id: u64) -> Option<Reason> {
     );
     requests::refuse_restart(cx, id, why);
     release::leftover(cx);
+    older_data::await_choice(cx, reached);
     upstream::start(cx, Source::Outside);
     Some(older_data::reason(reached))
 }

@@ -58,6 +58,7 @@ pub fn decide(cx: &mut Context) -> Reason {
             let was_primary = cx.memory.leading.last_primary() && !sample.lower_bound;
             let older = older_data::missing(cx)
                 .filter(|_| was_primary)
+                .or(cx.memory.own_wal.reverted_from())
                 .map(older_data::reason);
             return unattended(cx, sample, since)
                 .or(older)

@@ -25,8 +25,9 @@ pub fn take_note(cx: &mut Context) {
     let waited = cx.memory.stream.lacks_history(lacks, cx.seen.now);
     let promotes =
         leader.is_some_and(|leader| matches!(leader.role.as_deref(), Some("replica" | "promoted")));
-    cx.archive_off =
-        promotes || waited.is_some_and(|waited| waited < cx.settings.cluster.timing.ttl());
+    cx.archive_off = promotes
+        || cx.memory.own_wal.reverted_from().is_some()
+        || waited.is_some_and(|waited| waited < cx.settings.cluster.timing.ttl());
 }
 
 /// The leader, if we are its running standby, and can do without our archive. A start cannot.

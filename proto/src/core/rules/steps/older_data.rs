@@ -6,6 +6,7 @@
 
 use super::by_hand;
 use super::peers::Round;
+use crate::core::judge::tenure::Lock;
 use crate::core::judge::{confirmed, lag};
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
@@ -16,6 +17,9 @@ use crate::wal::{Lsn, Timeline};
 /// Updates [`Memory::own_wal`](crate::core::seen::Memory::own_wal). Runs before the rules in every decision.
 pub fn take_note(cx: &mut Context) {
     keep_fork(cx);
+    if !cx.paused() || cx.is_primary() || matches!(cx.lock, Lock::Other(_)) {
+        cx.memory.own_wal.forget_revert();
+    }
     if !cx.settings.cluster.is_synchronous() || cx.sample().is_some_and(|s| s.in_recovery) {
         cx.memory.own_wal.forget_confirmed();
     }
@@ -188,6 +192,12 @@ pub fn missing_on_disk(cx: &Context, peers: Option<&Round>) -> Option<WalPoint> 
         .into_iter()
         .flatten();
     reached.find(|point| is_beyond(*point, end))
+}
+
+/// Keeps the data as old as it is, until the operator has chosen between it and the later commits in the archive.
+pub fn await_choice(cx: &mut Context, reached: WalPoint) {
+    cx.memory.own_wal.note_revert(reached);
+    cx.archive_off = true;
 }
 
 /// The reason to report for a position that this member lacks.

@@ -12,6 +12,7 @@ pub struct OwnWal {
     flushed: Option<WalPoint>,
     confirmed: Option<WalPoint>,
     forked: Option<Timeline>,
+    reverted_from: Option<WalPoint>,
 }
 
 fn advance(known: &mut Option<WalPoint>, seen: WalPoint) {
@@ -41,6 +42,21 @@ impl OwnWal {
     /// of other members at the same positions, and nothing in PostgreSQL shows that.
     pub fn forked(&self) -> Option<Timeline> {
         self.forked
+    }
+
+    /// A position that the stopped primary was found to lack in pause, while an operator may still choose its data.
+    pub fn reverted_from(&self) -> Option<WalPoint> {
+        self.reverted_from
+    }
+
+    /// Sets [`Self::reverted_from`].
+    pub fn note_revert(&mut self, reached: WalPoint) {
+        self.reverted_from = Some(reached);
+    }
+
+    /// The operator has chosen this data, or that of the other members.
+    pub fn forget_revert(&mut self) {
+        self.reverted_from = None;
     }
 
     /// Notes a position that the primary has flushed.
