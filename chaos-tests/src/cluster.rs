@@ -389,7 +389,7 @@ impl Drop for Cluster {
             .lock()
             .unwrap_or_else(std::sync::PoisonError::into_inner);
         if !self.kept {
-            let left = process::sweep(&self.dir);
+            let left = process::tear_down(&self.dir);
             if !left.is_empty() {
                 eprintln!("processes {left:?} of {} did not exit", self.dir.display());
             }
@@ -421,7 +421,7 @@ pub fn stop_kept(prefix: &str) -> Result<usize> {
             .is_some_and(|name| name.starts_with(prefix));
         let dir = entry.path();
         if named && dir.join(KEPT).is_file() {
-            let left = process::sweep(&dir);
+            let left = process::tear_down(&dir);
             if !left.is_empty() {
                 bail!("processes {left:?} of {} did not exit", dir.display());
             }

@@ -56,7 +56,7 @@ pub fn leave(cluster: Cluster) -> Result<String> {
              ./deploy/demo --crash          kill every process of the leader's node\n    \
              ./deploy/demo --start          start the killed node again\n    \
              ./deploy/demo --stop           stop and remove the cluster\n\n\
-         The status page is at http://127.0.0.1:{}/garden/ui.\n\
+         Every agent serves the status page; that of node1 is at http://127.0.0.1:{}/garden/ui.\n\
          HAProxy's statistics are at http://127.0.0.1:{}/; the agents' logs are $DIR/node*/agent.log.\n",
         file.display(),
         cluster.ports().rest,
@@ -161,7 +161,7 @@ impl DemoState {
             kill(Pid::from_raw(pid), Signal::SIGKILL).with_context(|| format!("end {pid}"))?;
         }
         Ok(format!(
-            "the agent of {} was killed; its PostgreSQL keeps running",
+            "the agent of {} was killed, but not its PostgreSQL",
             node.name
         ))
     }
@@ -188,6 +188,10 @@ impl DemoState {
         let mut nodes = self.nodes()?;
         nodes.retain(|node| !node.agents(false).is_empty());
         wait::until("a leader with streaming standbys", SETTLE_LIMIT, || async {
+            if are_paused(&nodes).await {
+                eprintln!("the cluster is paused, so it repairs nothing until `gardenctl resume`");
+                return Ok(());
+            }
             let Some(leader) = leader_of(&nodes).await else {
                 return Err("there is no leader".to_owned());
             };
@@ -255,6 +259,18 @@ impl DemoState {
         let found = nodes.into_iter().find(|node| node.name == name);
         found.with_context(|| format!("there is no {name}; the nodes are node1, node2 and node3"))
     }
+}
+
+/// Whether all these agents respond, and know of a pause.
+async fn are_paused(nodes: &[Node]) -> bool {
+    for node in nodes {
+        let answer = http::get(node.rest_port, "/patroni", REST_LIMIT).await;
+        let status = answer.and_then(|answer| answer.json()).unwrap_or_default();
+        if status.get("pause") != Some(&Value::Bool(true)) {
+            return false;
+        }
+    }
+    !nodes.is_empty()
 }
 
 async fn leader_of(nodes: &[Node]) -> Option<&Node> {

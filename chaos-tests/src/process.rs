@@ -367,6 +367,32 @@ pub fn sweep(dir: &Path) -> Vec<i32> {
     }
 }
 
+/// Like [`sweep`], but first lets each postmaster remove its shared memory, which would outlast a kill.
+pub fn tear_down(dir: &Path) -> Vec<i32> {
+    // Enough for an immediate shutdown. A server that a test has left suspended is killed afterwards.
+    const QUIT_LIMIT: Duration = Duration::from_secs(2);
+    let is_postmaster = |pid: &i32| {
+        let file = std::fs::read_to_string(format!("/proc/{pid}/cwd/postmaster.pid"));
+        file.is_ok_and(|text| text.lines().next() == Some(&pid.to_string()))
+    };
+    let all = below(dir);
+    // An agent would start its server again. An error means that the process has exited already.
+    for pid in &all {
+        if arguments(*pid).iter().any(|word| word.ends_with(".yml")) {
+            let _ = kill(Pid::from_raw(*pid), Signal::SIGSTOP);
+        }
+    }
+    let postmasters: Vec<i32> = all.into_iter().filter(is_postmaster).collect();
+    for pid in &postmasters {
+        let _ = kill(Pid::from_raw(*pid), Signal::SIGQUIT);
+    }
+    let until = Instant::now() + QUIT_LIMIT;
+    while postmasters.iter().any(|pid| alive(*pid)) && Instant::now() < until {
+        std::thread::sleep(POLL);
+    }
+    sweep(dir)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -211,8 +211,15 @@ impl Closing<'_> {
 
 /// Prints what was found so far, without counting it as an error.
 fn excuse(chapter: &mut Chapter) {
-    for text in std::mem::take(&mut chapter.wrong) {
-        println!("  (not counted as a failure: {text})");
+    // One lost commit makes every later read differ.
+    const SHOWN: usize = 3;
+    let found = std::mem::take(&mut chapter.wrong);
+    for text in found.iter().take(SHOWN) {
+        let first_line = text.lines().next().unwrap_or_default();
+        println!("  (not counted as a failure: {first_line:.200})");
+    }
+    if found.len() > SHOWN {
+        println!("  (and {} more)", found.len() - SHOWN);
     }
 }
 
