@@ -110,12 +110,21 @@ impl Etcd {
     /// # Errors
     /// When it cannot be started.
     pub fn start(&self) -> Result<()> {
+        self.start_with(&[])
+    }
+
+    /// Like [`Self::start`], with more options.
+    ///
+    /// # Errors
+    /// When the program cannot be started.
+    pub fn start_with(&self, options: &[&str]) -> Result<()> {
         let (cwd, log) = (self.dir.as_path(), self.dir.join("etcd.log"));
         let (mut args, user) = (self.args.clone(), self.user.as_ref());
         if self.joins.load(Ordering::Relaxed) {
             // If a flag is there twice, the last one counts.
             args.extend(["--initial-cluster-state".into(), "existing".into()]);
         }
+        args.extend(options.iter().map(Into::into));
         let env = BTreeMap::new();
         let launch = Launch {
             program: &self.program,

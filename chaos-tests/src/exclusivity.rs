@@ -61,6 +61,11 @@ struct Shared {
 impl Probes {
     /// Starts the sessions. Their writer numbers begin with `first`.
     pub fn start(cluster: &Cluster, first: i32) -> Self {
+        Self::paced(cluster, first, EVERY)
+    }
+
+    /// Like [`Self::start`], with another time between two rows for a member.
+    pub fn paced(cluster: &Cluster, first: i32, every: Duration) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let mut sessions = Vec::new();
         let mut number = first;
@@ -72,10 +77,11 @@ impl Probes {
                     member,
                     number,
                     port: of.postgres_port,
+                    every,
                     shared: shared.clone(),
                     stop: stop.clone(),
                 };
-                sessions.push((shared, tokio::spawn(session.run(EVERY * u32::from(turn)))));
+                sessions.push((shared, tokio::spawn(session.run(every * u32::from(turn)))));
                 number += 1;
             }
         }
@@ -135,6 +141,7 @@ struct Session {
     member: usize,
     number: i32,
     port: u16,
+    every: Duration,
     shared: Arc<Mutex<Shared>>,
     stop: Arc<AtomicBool>,
 }
@@ -149,21 +156,22 @@ impl Session {
                 shared.ledger.not_sent += 1;
                 shared.ledger.last_error = format!("{error:#}");
             }
-            tokio::time::sleep(EVERY).await;
+            tokio::time::sleep(self.every).await;
         }
     }
 
     async fn insert_while_connected(&self, next: &mut i64) -> Result<()> {
-        let (client, warned) = connect(self.port, CONNECT_LIMIT).await?;
+        let limit = CONNECT_LIMIT.max(5 * self.every);
+        let (client, warned) = connect(self.port, limit).await?;
         // Otherwise a standby would log fifty errors a second.
         let quiet = client.batch_execute("SET log_min_messages = 'fatal'");
-        let quiet = tokio::time::timeout(CONNECT_LIMIT, quiet).await;
+        let quiet = tokio::time::timeout(limit, quiet).await;
         quiet.context("SET: no answer")?.context("SET")?;
         let statement = format!(
             "INSERT INTO {TABLE} (writer, seq) VALUES ($1, $2) \
              RETURNING substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8)"
         );
-        let prepared = tokio::time::timeout(CONNECT_LIMIT, client.prepare(&statement)).await;
+        let prepared = tokio::time::timeout(limit, client.prepare(&statement)).await;
         let prepared = prepared.context("prepare: no answer")?.context("prepare")?;
         while !self.stop.load(Ordering::Relaxed) {
             let begun = Instant::now();
@@ -202,7 +210,7 @@ impl Session {
                 }
                 Err(error) => return Err(error).context("insert"),
             }
-            let turn = EVERY * u32::from(SESSIONS);
+            let turn = self.every * u32::from(SESSIONS);
             tokio::time::sleep(turn.saturating_sub(begun.elapsed())).await;
         }
         Ok(())

@@ -63,6 +63,7 @@ pub mod session;
 pub mod sites;
 pub mod steps;
 pub mod store;
+pub mod stories;
 pub mod systemd;
 pub mod template;
 pub mod throttle;

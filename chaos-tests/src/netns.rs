@@ -55,6 +55,8 @@ pub enum Cut {
     EtcdOutbound,
     /// The member's connections to etcd are reset.
     EtcdRefused,
+    /// The connections between the member and etcd or another member are reset.
+    ClusterRefused,
     /// All packets of clients and of HAProxy. It still reaches etcd and the other members.
     Clients,
     /// This percentage of all packets, at random.
@@ -187,6 +189,19 @@ impl Network {
             }
             Cut::Members => [to_members, from_members].concat(),
             Cut::Cluster => [to_cluster, from_cluster].concat(),
+            Cut::ClusterRefused => {
+                let reset = |rule: &String| {
+                    let packets = rule.trim_end_matches(" -j DROP");
+                    format!("{packets} -p tcp -j REJECT --reject-with tcp-reset")
+                };
+                let mut rules = vec![
+                    "-A OUTPUT -p tcp --tcp-flags RST RST -j ACCEPT".to_owned(),
+                    "-A INPUT -p tcp --tcp-flags RST RST -j ACCEPT".to_owned(),
+                    format!("{to_etcd} -j REJECT --reject-with tcp-reset"),
+                ];
+                rules.extend(to_members.iter().chain(&from_members).map(reset));
+                rules
+            }
             Cut::ClusterOutbound => to_cluster,
             Cut::ClusterInbound => from_cluster,
         })
@@ -228,11 +243,19 @@ impl Network {
     /// # Errors
     /// When `ip` or `iptables` fails.
     pub fn heal(&self) -> Result<()> {
-        for (index, namespace) in self.hosts.iter().enumerate() {
-            filter(namespace, &["-F INPUT".to_owned(), "-F OUTPUT".to_owned()])?;
-            ip(None, &["link", "set", &outer(index), "up"])?;
-        }
-        Ok(())
+        (0..self.hosts.len()).try_for_each(|host| self.reconnect(host))
+    }
+
+    /// Removes the network faults of one host.
+    ///
+    /// # Errors
+    /// When `ip` or `iptables-restore` fails.
+    pub fn reconnect(&self, host: usize) -> Result<()> {
+        filter(
+            self.namespace(host)?,
+            &["-F INPUT".to_owned(), "-F OUTPUT".to_owned()],
+        )?;
+        ip(None, &["link", "set", &outer(host), "up"])
     }
 
     fn namespace(&self, member: usize) -> Result<&File> {

@@ -15,6 +15,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::os::fd::{AsRawFd, RawFd};
 use std::process::ExitStatus;
 use std::time::Duration;
 use tokio_postgres::SimpleQueryMessage;
@@ -241,6 +242,15 @@ impl Cluster {
     /// # Errors
     /// When it cannot be run or hangs.
     pub fn postgres_program(&self, name: &str, args: &[OsString]) -> Result<(ExitStatus, String)> {
+        self.program_in(None, name, args)
+    }
+
+    fn program_in(
+        &self,
+        network: Option<RawFd>,
+        name: &str,
+        args: &[OsString],
+    ) -> Result<(ExitStatus, String)> {
         let number = self
             .commands
             .fetch_add(1, std::sync::atomic::Ordering::Relaxed);
@@ -262,7 +272,7 @@ impl Cluster {
             cwd,
             log: &log,
             user: user.as_ref(),
-            network: None,
+            network,
         };
         process::run(&launch, PROGRAM_LIMIT)
     }
@@ -275,7 +285,8 @@ impl Cluster {
         let mut args: Vec<OsString> = words.iter().map(Into::into).collect();
         args.push("-D".into());
         args.push(member.data_dir().into_os_string());
-        let (status, text) = self.postgres_program("pg_ctl", &args)?;
+        let network = member.network.as_ref().map(AsRawFd::as_raw_fd);
+        let (status, text) = self.program_in(network, "pg_ctl", &args)?;
         ensure!(status.success(), "pg_ctl {}: {text}", words.join(" "));
         Ok(())
     }

@@ -102,10 +102,18 @@ async fn start(builder: Builder, part: Part, progress: Progress) -> Result<Clust
         Part::Maintenance => crate::pgbouncer::configure(builder),
         _ => builder,
     };
-    let cluster = builder.start().await?;
+    let cluster = builder.prepare()?;
+    cluster.start_etcd().await?;
+    cluster.members().iter().try_for_each(start_as_a_unit)?;
     let agent = cluster.binaries().agent.display();
     progress.say(&format!("starting a cluster of {agent}"));
     let settled = cluster.settle(BOOTSTRAP_LIMIT);
     progress.during(&cluster, settled).await?;
     Ok(cluster)
+}
+
+/// Starts an agent that takes its time to stop, as under the shipped unit. Nothing needs to read its notifications.
+fn start_as_a_unit(member: &crate::Member) -> Result<()> {
+    let socket = member.dir.join("notify").display().to_string();
+    member.start_with([("NOTIFY_SOCKET".to_owned(), socket)].into())
 }

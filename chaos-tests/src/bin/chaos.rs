@@ -7,11 +7,13 @@
 //! chaos --row node-loss,network --runs 10 --mode on
 //! chaos --patroni --row node-loss --runs 5 --json patroni.json
 //! chaos report run.json patroni.json
+//! chaos compare --stories 50
 //! ```
 
 use anyhow::{Context, Result, ensure};
 use chaos_tests::chaos::{self, Chaos, ETCDS, Mode, Options, Row, Session, report};
 use chaos_tests::netns::Network;
+use chaos_tests::stories::{self, Story, search::Search};
 use chaos_tests::{Binaries, disks};
 use clap::{Parser, Subcommand};
 use std::path::{Path, PathBuf};
@@ -83,6 +85,10 @@ struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Sub {
+    /// Run the same stories on garden-agent and on Patroni, and compare what the clients saw.
+    Compare(Search),
+    /// Run one story of `compare` on one program, and print the outcome as JSON.
+    Play { story: Story },
     /// Make one table of the results of several runs.
     Report {
         /// Files that `--json` has written.
@@ -97,6 +103,8 @@ fn main() -> ExitCode {
     let args = Args::parse();
     let done = match &args.command {
         Some(Sub::Report { files, html }) => merged(files, html.as_deref()),
+        Some(Sub::Compare(search)) => search.run(),
+        Some(Sub::Play { story }) => play(&args, story),
         None => run(&args),
     };
     match done {
@@ -123,7 +131,16 @@ fn page(html: Option<&Path>, sessions: &[Session]) -> Result<()> {
     std::fs::write(file, chaos::html(sessions)).with_context(|| format!("write {}", file.display()))
 }
 
-fn run(args: &Args) -> Result<bool> {
+fn play(args: &Args, story: &Story) -> Result<bool> {
+    Network::enter()?;
+    disks::enter()?;
+    let played = stories::play::play(story, binaries(args)?, args.logs.as_deref());
+    let outcomes = chaos_tests::runtime()?.block_on(played)?;
+    println!("{}", serde_json::to_string(&outcomes)?);
+    Ok(true)
+}
+
+fn binaries(args: &Args) -> Result<Binaries> {
     let mut binaries = Binaries::find()?;
     if args.patroni {
         binaries = binaries.all_patroni()?;
@@ -134,8 +151,12 @@ fn run(args: &Args) -> Result<bool> {
     if let Some(etcd) = &args.etcd {
         binaries.etcd.clone_from(etcd);
     }
+    Ok(binaries)
+}
+
+fn run(args: &Args) -> Result<bool> {
     let mut options = Options {
-        binaries,
+        binaries: binaries(args)?,
         mode: args.mode,
         nodes: args.nodes,
         long_faults: args.long_faults,

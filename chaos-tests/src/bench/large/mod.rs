@@ -94,7 +94,7 @@ async fn happen(
                 replaced.then_some(()).ok_or_else(String::new)
             })
             .await?;
-            leader.start()?;
+            super::start_as_a_unit(leader)?;
         }
         Event::KilledBackend => {
             kill_backend(leader).await?;

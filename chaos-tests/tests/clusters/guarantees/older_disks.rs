@@ -2,7 +2,7 @@
 
 use super::{quorum, synchronous};
 use crate::networked::{Fixture, scene};
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use chaos_tests::operate::NOTICED;
 use chaos_tests::{Member, process, session, wait};
 use nix::sys::signal::{Signal, kill};
@@ -265,25 +265,7 @@ fn a_reverted_primary_that_is_started_by_hand_is_stopped() {
     scene(2, synchronous(), async |scene| {
         let (old, new) = (scene.member(0)?, scene.member(1)?);
         scene.revert_leader_in_pause().await?;
-        let started = Command::new("nsenter")
-            .args([
-                "--net",
-                "--target",
-                &old.agent().context("an agent")?.to_string(),
-            ])
-            .args(
-                nix::unistd::geteuid()
-                    .is_root()
-                    .then_some(["runuser", "-u", "postgres", "--"])
-                    .into_iter()
-                    .flatten(),
-            )
-            .arg(scene.cluster.binaries().postgres.join("pg_ctl"))
-            .args(["start", "--no-wait", "-l", "by-hand.log", "-D"])
-            .arg(old.data_dir())
-            .current_dir(&old.dir)
-            .status()?;
-        ensure!(started.success(), "pg_ctl has failed");
+        scene.cluster.pg_ctl(old, &["start", "--no-wait"])?;
         old.logs("lacks a part of that WAL").await?;
         wait::until("the stop", NOTICED, || async {
             old.postmaster()

@@ -1,0 +1,14 @@
+//! Runs the same story on garden-agent and on the released Patroni, and compares what the clients saw.
+//!
+//! A seed gives a [`Story`]. [`play`] runs it on one cluster, [`verdict`] compares two results, and [`search`] runs many
+//! stories at once, and repeats and shortens those that end worse.
+
+mod conditions;
+mod events;
+pub mod play;
+pub mod search;
+mod stage;
+mod story;
+pub mod verdict;
+
+pub use story::Story;

@@ -1,0 +1,178 @@
+//! Runs a story on one cluster, and measures what its clients saw.
+
+use super::conditions::Imposed;
+use super::events;
+use super::stage::{Cast, POLL, Stage};
+use super::story::{Act, Story};
+use crate::exclusivity::{self, Delivery, DirectAck, Probes, boot_time};
+use crate::{Binaries, Ledger, checker};
+use anyhow::{Result, ensure};
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::path::Path;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// How often each member gets a row.
+const PACE: Duration = Duration::from_millis(200);
+
+/// How long a fault lasts if writes do not resume: the default `ttl` and `loop_wait`, and a promotion.
+pub(super) const UNATTENDED: Duration = Duration::from_secs(45);
+
+/// How long a cluster gets to become healthy once all faults are repaired.
+const RECOVERY_LIMIT: Duration = Duration::from_secs(75);
+
+/// Writes count as resumed after so many rows.
+const ROWS_IN_A_ROW: usize = 10;
+
+/// A shorter time between two rows is no outage.
+const GAP_MIN: Duration = Duration::from_secs(1);
+
+/// What the clients and the operator saw during one act.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Outcome {
+    /// Acknowledged rows that the last primary lacks. Zero if no server takes writes.
+    pub lost: usize,
+    /// Whether two servers have acknowledged rows at the same time.
+    pub two_writers: bool,
+    /// The time without writes, in seconds.
+    pub outage: f64,
+    /// The response to a request that has failed.
+    pub refused: Option<String>,
+    /// What was still wrong when all faults had been repaired. The story ends there.
+    pub needs_operator: Option<String>,
+}
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{} rows lost, {:.1} s without writes",
+            self.lost, self.outage
+        )?;
+        if self.two_writers {
+            f.write_str(", two writers")?;
+        }
+        if let Some(response) = &self.refused {
+            write!(f, ", request failed ({response})")?;
+        }
+        match &self.needs_operator {
+            Some(why) => write!(f, ", needs an operator ({why})"),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Runs the story, and returns the outcome of each act that was reached. The agents' logs are copied into `logs`. The
+/// process must have its own network and mount namespaces.
+///
+/// # Errors
+/// When the cluster does not start, or a step cannot be carried out.
+pub async fn play(story: &Story, binaries: Binaries, logs: Option<&Path>) -> Result<Vec<Outcome>> {
+    crate::session::reconnect_slowly();
+    let stage = Stage::start(story, binaries).await?;
+    let outcomes = all_acts(&stage, story).await;
+    if let Some(dir) = logs {
+        std::fs::create_dir_all(dir)?;
+        for member in stage.cluster.members() {
+            std::fs::copy(member.log(), dir.join(format!("{}.log", member.name)))?;
+        }
+    }
+    outcomes
+}
+
+async fn all_acts(stage: &Stage, story: &Story) -> Result<Vec<Outcome>> {
+    let (mut outcomes, mut rows) = (Vec::new(), Rows::default());
+    for act in &story.acts {
+        let outcome = one_act(stage, act, &mut rows).await?;
+        let is_stuck = outcome.needs_operator.is_some();
+        outcomes.push(outcome);
+        if is_stuck {
+            break;
+        }
+    }
+    Ok(outcomes)
+}
+
+/// The rows of all acts so far.
+#[derive(Default)]
+struct Rows {
+    ledgers: Vec<Ledger>,
+    lost: usize,
+    next_writer: i32,
+}
+
+impl Rows {
+    fn connect(&mut self, stage: &Stage) -> Probes {
+        // More numbers than the largest cluster has sessions.
+        self.next_writer += 100;
+        Probes::paced(&stage.cluster, self.next_writer, PACE)
+    }
+
+    async fn disconnect(&mut self, probes: Probes) -> Vec<DirectAck> {
+        let (acks, ledgers) = probes.stop().await;
+        self.ledgers.extend(ledgers);
+        acks
+    }
+}
+
+async fn one_act(stage: &Stage, act: &Act, rows: &mut Rows) -> Result<Outcome> {
+    let cast = Cast::of(&stage.healthy(RECOVERY_LIMIT).await?)?;
+    let first = rows.connect(stage);
+    ensure!(
+        writer(stage, &first).await.is_some(),
+        "no writes before `{act}`"
+    );
+    let began = boot_time();
+    let imposed = Imposed::all(stage, cast, &act.conditions).await?;
+    let refused = events::happen(stage, cast, act.event).await?;
+    writer(stage, &first).await;
+    imposed.lift(stage).await?;
+    // A session with a machine that was off may still wait for a retransmission.
+    let second = rows.connect(stage);
+    let mut acks = rows.disconnect(first).await;
+    let health = stage.healthy(RECOVERY_LIMIT).await;
+    let mut needs_operator = health.err().map(|error| format!("{error:#}"));
+    let primary = writer(stage, &second).await;
+    let ended = boot_time();
+    acks.extend(rows.disconnect(second).await);
+    let lost_before = rows.lost;
+    match primary {
+        Some(index) => {
+            let port = stage.member(index)?.postgres_port;
+            rows.lost = checker::missing(port, &rows.ledgers).await?;
+        }
+        None => needs_operator = needs_operator.or(Some("no commit returns".into())),
+    }
+    Ok(Outcome {
+        lost: rows.lost.saturating_sub(lost_before),
+        two_writers: !exclusivity::overlap(&acks, Delivery::Late).is_zero()
+            || !exclusivity::shared_timelines(&acks).is_empty(),
+        outage: outage(&acks, began, ended).as_secs_f64(),
+        refused,
+        needs_operator,
+    })
+}
+
+/// Waits for a member that acknowledges rows; `None` after [`UNATTENDED`].
+async fn writer(stage: &Stage, probes: &Probes) -> Option<usize> {
+    let since = boot_time();
+    while boot_time() < since + UNATTENDED {
+        sleep(POLL / 2).await;
+        let writes = |index: &usize| probes.acked_since(*index, since) >= ROWS_IN_A_ROW;
+        if let Some(index) = stage.all().into_iter().find(writes) {
+            return Some(index);
+        }
+    }
+    None
+}
+
+fn outage(acks: &[DirectAck], began: Duration, ended: Duration) -> Duration {
+    let mut times: Vec<Duration> = acks.iter().map(|ack| ack.at.clamp(began, ended)).collect();
+    times.extend([began, ended]);
+    times.sort_unstable();
+    let gaps = times.iter().zip(times.iter().skip(1));
+    gaps.map(|(one, next)| next.saturating_sub(*one))
+        .filter(|gap| *gap > GAP_MIN)
+        .sum()
+}
