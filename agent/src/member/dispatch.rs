@@ -162,7 +162,7 @@ impl Member {
                 tracing::warn!("{warning}");
             }
         } else if self.watchdog_can_be_disabled() {
-            self.watchdog.disable();
+            self.watchdog.release();
         }
         self.etcd.keeper().set(goal);
     }

@@ -13,6 +13,8 @@
     reason = "the three ioctls of the kernel's watchdog interface"
 )]
 
+mod armed;
+
 use garden_config::{WatchdogConfig, WatchdogMode};
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, open};
@@ -117,6 +119,8 @@ pub struct Watchdog {
     failure: Option<Failure>,
     /// The warning that the watchdog would fire only after a failover has already been logged.
     warned_late: bool,
+    /// A previous agent has left the device armed, and this one has not opened it yet.
+    inherited: bool,
 }
 
 /// The last activation of a required device has failed.
@@ -132,6 +136,7 @@ impl Watchdog {
     /// A watchdog that is not active.
     pub fn new(config: WatchdogConfig) -> Self {
         Self {
+            inherited: armed::is_remembered(&config.device),
             config,
             timing: None,
             device: None,
@@ -268,6 +273,24 @@ impl Watchdog {
         self.timing = None;
     }
 
+    /// Like [`Self::disable`], and also stops a device that a killed agent has left armed.
+    pub fn release(&mut self) {
+        if std::mem::take(&mut self.inherited)
+            && !self.is_active()
+            && armed::is_remembered(&self.config.device)
+        {
+            match Device::open(&self.config) {
+                Ok(device) => self.device = Some(device),
+                // The agent of another cluster on this machine may be using it.
+                Err(error) => tracing::warn!(
+                    "the watchdog stays armed: {}",
+                    garden_guardian::note::chain(&error)
+                ),
+            }
+        }
+        self.disable();
+    }
+
     /// Whether the watchdog is armed.
     pub fn is_active(&self) -> bool {
         self.device.is_some()
@@ -323,6 +346,7 @@ impl Device {
         let flags = OFlag::O_WRONLY | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC;
         let fd = open(&config.device, flags, Mode::empty())
             .map_err(|error| WatchdogError::Open(config.device.clone(), error))?;
+        armed::remember(&config.device);
         let options = if real {
             support(&fd)
         } else {
@@ -410,6 +434,7 @@ impl Device {
 
     /// Closes the device, and stops it if it supports that.
     fn close(self) {
+        armed::forget(&self.path);
         let last = if self.options & WDIOF_MAGICCLOSE != 0 {
             MAGIC_CLOSE
         } else {
