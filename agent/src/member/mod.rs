@@ -202,6 +202,8 @@ struct Member {
     replies: BTreeMap<u64, ReplyTo>,
     /// Why the last reload failed and left the old configuration in force.
     not_reloaded: watch::Sender<Option<String>>,
+    /// The configuration at the start. A reload does not change all of it.
+    started_with: Arc<AgentConfig>,
     /// The dynamic configuration whose problems were logged last.
     refused_dynamic: Option<Map<String, Value>>,
     /// Remarks about the configuration that were logged already.

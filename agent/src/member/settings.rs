@@ -81,6 +81,36 @@ fn changed_keys(old: &Map<String, Value>, new: &Map<String, Value>) -> Vec<Strin
     keys.into_iter().flat_map(below).collect()
 }
 
+/// The keys that differ, of those that the agent reads only when it starts.
+fn need_restart(started: &AgentConfig, new: &AgentConfig) -> Vec<&'static str> {
+    let (old_etcd, etcd) = (&started.etcd, &new.etcd);
+    let keys = [
+        ("etcd3.hosts", old_etcd.endpoints != etcd.endpoints),
+        ("etcd3.srv", old_etcd.srv != etcd.srv),
+        ("etcd3.srv_suffix", old_etcd.srv_suffix != etcd.srv_suffix),
+        (
+            "etcd3.use_proxies",
+            old_etcd.use_proxies != etcd.use_proxies,
+        ),
+        ("etcd3.cacert", old_etcd.cacert != etcd.cacert),
+        ("etcd3.cert", old_etcd.cert != etcd.cert),
+        ("etcd3.key", old_etcd.key != etcd.key),
+        (
+            "the section etcd or etcd3",
+            old_etcd.section != etcd.section,
+        ),
+        ("namespace", started.namespace != new.namespace),
+        ("scope", started.scope != new.scope),
+        (
+            "garden.pid_namespace",
+            started.garden.pid_namespace != new.garden.pid_namespace,
+        ),
+    ];
+    keys.into_iter()
+        .filter_map(|(key, differs)| differs.then_some(key))
+        .collect()
+}
+
 impl Member {
     /// Applies `/config` from etcd if it has changed. A setting that cannot be used keeps its last good value, and the
     /// others take effect (S12).
@@ -159,6 +189,10 @@ impl Member {
         let same = local.same(&self.local);
         let generation = self.settings.conf_generation + 1;
         let meaning = meaning(&local, &self.settings.dynamic, generation)?;
+        let pending = need_restart(&self.started_with, &meaning.config).join(", ");
+        if !pending.is_empty() {
+            tracing::warn!("these changes take effect only when the agent is restarted: {pending}");
+        }
         self.local = local;
         self.apply(meaning, true);
         match same {

@@ -275,7 +275,8 @@ fn assemble(parts: Parts) -> (Member, Channels) {
     let journal = Journal::open(&config.postgresql.data_dir, settings.me.as_str());
     let watchdog = crate::watchdog::Watchdog::new(config.watchdog.clone());
     let (cluster, cluster_reader) = watch::channel(Arc::new(settings.cluster.clone()));
-    let (config, config_reader) = watch::channel(Arc::new(config));
+    let started_with = Arc::new(config);
+    let (config, config_reader) = watch::channel(Arc::clone(&started_with));
     let context = PgContext::new(config_reader, cluster_reader);
     let (postgres, postgres_events) = Postgres::spawn(context.clone(), parts.guardian.clone());
     postgres.has_settings(settings.conf_generation);
@@ -317,6 +318,7 @@ fn assemble(parts: Parts) -> (Member, Channels) {
         writer: Default::default(),
         replies: BTreeMap::new(),
         not_reloaded: watch::Sender::new(None),
+        started_with,
         refused_dynamic: None,
         noted: notes.into_iter().collect::<BTreeSet<_>>(),
         state_log: StateLog::default(),
