@@ -103,3 +103,27 @@ fn files_programs_and_settings_are_checked_on_each_member() {
         Ok(())
     });
 }
+
+#[test]
+fn slow_elections_of_etcd_need_more_patience() {
+    cluster_test("slow elections", async {
+        let cluster = Builder::from_environment()?.members(1).prepare()?;
+        for etcd in cluster.etcds() {
+            etcd.start_with(&["--election-timeout=5000", "--heartbeat-interval=1000"])?;
+        }
+        cluster.member(0)?.start()?;
+        cluster.led_by(0).await?;
+        cluster
+            .key_until("record", "a lease", |key| key.is_object())
+            .await?;
+        let advice = "garden.patience=10s";
+        let (_, printed) = cluster.ctl(&["doctor"]).await?;
+        anyhow::ensure!(printed.contains(advice), "{printed}");
+        cluster
+            .ctl_ok(&["edit-config", "--force", "--set", advice])
+            .await?;
+        let (_, printed) = cluster.ctl(&["doctor"]).await?;
+        anyhow::ensure!(!printed.contains("etcd may need"), "{printed}");
+        Ok(())
+    });
+}

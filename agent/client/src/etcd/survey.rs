@@ -118,6 +118,18 @@ impl EtcdClient {
         };
         kept.await.map_err(|fault| endpoints.error(limit, fault))
     }
+
+    /// The shortest lease that etcd grants: about one and a half times its election timeout, in whole seconds.
+    /// Nothing else shows that timeout. The lease has no key, and expires by itself.
+    ///
+    /// # Errors
+    /// When etcd does not grant a lease within `limit`.
+    pub async fn shortest_lease(&self, limit: Duration) -> Result<Duration, EtcdError> {
+        let ask = |mut client: Client| async move { client.lease_grant(1, None).await };
+        let granted = self.endpoints.repeat(limit, ATTEMPT_LIMIT, ask).await;
+        let (lease, _) = granted.map_err(|fault| self.endpoints.error(limit, fault))?;
+        Ok(Duration::from_secs(lease.ttl().unsigned_abs()))
+    }
 }
 
 /// Asks a server for its state, at the first of its addresses that answers.

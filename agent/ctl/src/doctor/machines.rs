@@ -4,6 +4,7 @@
 use super::notes::Notes;
 use super::{Agent, Patient};
 use garden_report::overview::{Severity, problems};
+use std::time::Duration;
 
 /// Reports members whose disks cannot be written, or whose postmaster does not accept connections.
 pub fn health(patient: &Patient<'_>, notes: &mut Notes) {
@@ -46,6 +47,23 @@ pub fn stalls(patient: &Patient<'_>, notes: &mut Notes) {
             format!(
                 "{name} has stalled for {stalled:.1} s, and garden.patience is {patience}. If that may happen again, run \
                  `gardenctl edit-config {scope} --set garden.patience={seconds}s`; a silent leader is then replaced later"
+            ),
+        );
+    }
+    let lease = Duration::from_millis(native.lease_ms);
+    let is_exposed = native.adaptive && patient.store.servers.len() > 1;
+    if let Some(election) = patient
+        .store
+        .election
+        .filter(|time| is_exposed && *time > lease)
+    {
+        let seconds = election.as_millis().div_ceil(1000);
+        notes.warn(
+            CHECK,
+            format!(
+                "etcd may need {seconds} s to elect a leader. If a standby is lost together with etcd's leader, the primary \
+                 stops before that. Lower etcd's --election-timeout, or run `gardenctl edit-config {scope} --set \
+                 garden.patience={seconds}s`"
             ),
         );
     }

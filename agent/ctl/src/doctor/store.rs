@@ -19,6 +19,8 @@ pub struct Store {
     pub servers: Vec<EtcdMember>,
     /// Whether etcd still keeps the revision that is [`REVISIONS_MAX`] revisions old.
     pub keeps_history: bool,
+    /// About how long an election of etcd's leader may take, if that is known.
+    pub election: Option<Duration>,
 }
 
 impl Store {
@@ -30,7 +32,14 @@ impl Store {
         let etcd = cluster.etcd();
         // A new etcd has too few revisions to show whether it is compacted.
         let old = cluster.view.revision.0 > REVISIONS_MAX;
+        // A cluster that Patroni manages is only read.
+        let lease = match cluster.view.record {
+            Some(_) => etcd.shortest_lease(LIMIT).await.ok(),
+            None => None,
+        };
         Self {
+            // A follower waits for up to twice the election timeout.
+            election: lease.map(|lease| lease * 4 / 3),
             servers: etcd.survey(LIMIT).await.unwrap_or_default(),
             keeps_history: old
                 && etcd
@@ -67,6 +76,7 @@ pub fn etcd(patient: &Patient<'_>, notes: &mut Notes) {
     let Store {
         servers,
         keeps_history,
+        ..
     } = &patient.store;
     if servers.is_empty() {
         notes.add(
