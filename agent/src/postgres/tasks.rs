@@ -78,7 +78,7 @@ pub(super) async fn configure(shared: Arc<Shared>, wanted: WantedConf) -> TaskRe
 async fn wake_waiting_commits(shared: Arc<Shared>) {
     let sql = "SET LOCAL synchronous_commit = local; \
                SELECT pg_catalog.txid_current() FROM pg_catalog.pg_stat_activity WHERE wait_event = 'SyncRep' LIMIT 1";
-    let done = match connect::superuser(&shared.ctx).await {
+    let done = match connect::superuser_even_if_full(&shared.ctx).await {
         Ok(client) => client.batch_execute(sql).await.map_err(|err| chain(&err)),
         Err(err) => Err(chain(&err)),
     };
@@ -162,7 +162,7 @@ pub(super) async fn clear_mark(shared: Arc<Shared>) -> TaskResult {
 
 /// Resumes replay that is paused.
 pub(super) async fn resume_replay(shared: Arc<Shared>) -> Result<(), String> {
-    let client = connect::superuser(&shared.ctx)
+    let client = connect::superuser_even_if_full(&shared.ctx)
         .await
         .map_err(|err| chain(&err))?;
     let resumed = client.query_one("SELECT pg_catalog.pg_wal_replay_resume()", &[]);

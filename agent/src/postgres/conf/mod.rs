@@ -254,10 +254,7 @@ fn write_files(
         None => render(pg, server, recovery),
     };
     changed |= replace(pg, &main_file(pg), &text)?;
-    changed |= write_hba(pg, state)?;
-    if let Some(text) = hba::ident(pg, settings::conf_role(state)) {
-        changed |= replace(pg, &settings::ident_file(pg), &text)?;
-    }
+    changed |= write_access_rules(pg, state)?;
     if !state.keep_existing_recovery {
         changed |= clean_auto_conf(pg)?;
         changed |= write_signal_files(pg, state)?;
@@ -370,6 +367,18 @@ fn mode_for(pg: &PostgresConfig, path: &Path) -> u32 {
         .and_then(|text| u32::from_str_radix(text.trim(), 8).ok())
         .unwrap_or(0o022);
     0o666 & !umask
+}
+
+/// Writes `pg_hba.conf` and `pg_ident.conf`, and returns whether one has changed. Does blocking I/O.
+pub(super) fn write_access_rules(
+    pg: &PostgresConfig,
+    state: &ConfState,
+) -> Result<bool, ConfError> {
+    let mut changed = write_hba(pg, state)?;
+    if let Some(text) = hba::ident(pg, settings::conf_role(state)) {
+        changed |= replace(pg, &settings::ident_file(pg), &text)?;
+    }
+    Ok(changed)
 }
 
 fn write_hba(pg: &PostgresConfig, state: &ConfState) -> Result<bool, ConfError> {

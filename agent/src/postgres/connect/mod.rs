@@ -60,6 +60,23 @@ pub async fn superuser(ctx: &PgContext) -> Result<Arc<Client>, ConnectError> {
     superuser_as(ctx, "Patroni heartbeat").await
 }
 
+/// Like [`superuser`], but a server without a free connection yields the monitoring session. Only for the short
+/// statements that a failover needs, because monitoring waits meanwhile.
+pub async fn superuser_even_if_full(ctx: &PgContext) -> Result<Arc<Client>, ConnectError> {
+    or_monitoring(ctx, superuser(ctx).await)
+}
+
+/// Replaces a login that found the server full; see [`superuser_even_if_full`].
+pub fn or_monitoring(
+    ctx: &PgContext,
+    login: Result<Arc<Client>, ConnectError>,
+) -> Result<Arc<Client>, ConnectError> {
+    match login {
+        Err(err @ ConnectError::Full(_)) => ctx.kept.session().ok_or(err),
+        other => other,
+    }
+}
+
 /// Like [`superuser`], with another `application_name`.
 ///
 /// If PostgreSQL rejects the login, for example because the password was changed only in the database, the open

@@ -48,7 +48,7 @@ const ABSENT_LOOKS: u32 = 3;
 pub(crate) async fn give(shared: &Shared, epoch: Epoch) -> Result<CutOffRecord, String> {
     let work = async {
         let wal_epoch = store(shared, epoch).await?;
-        let client = connect::superuser(&shared.ctx)
+        let client = connect::superuser_even_if_full(&shared.ctx)
             .await
             .map_err(|err| chain(&err))?;
         if !crate::postgres::connect::lineage::in_recovery(&client)

@@ -136,7 +136,7 @@ async fn session(job: &JobCx) -> Result<Arc<Client>, ConnectError> {
     {
         return Ok(kept);
     }
-    connect::superuser(job.ctx()).await
+    connect::superuser_even_if_full(job.ctx()).await
 }
 
 /// Starts the promotion: by SQL, or by a file and a signal if there is no session, for example because all connections
@@ -207,10 +207,12 @@ pub(crate) async fn wait_out_of_recovery(
         }
         job.pause(start::between_attempts(without_session.elapsed()))
             .await?;
-        match connect::superuser(job.ctx()).await {
+        match connect::superuser_even_if_full(job.ctx()).await {
             Ok(session) => client = Some(session),
             // The server refuses our logins, but its control file says when it has left recovery.
-            Err(ConnectError::Denied(..) | ConnectError::Other(_)) if in_production(job).await => {
+            Err(ConnectError::Denied(..) | ConnectError::Full(_) | ConnectError::Other(_))
+                if in_production(job).await =>
+            {
                 return Ok(JobEnd::Done);
             }
             Err(_) => {}

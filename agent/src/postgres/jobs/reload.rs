@@ -144,7 +144,7 @@ async fn wait_for_readers(
                SELECT pid FROM pg_catalog.pg_stat_activity WHERE backend_type = 'checkpointer' AND $1";
     let proof = &shared.ctx.commit_proof;
     let unproved = emptied || proof.of(postmaster) != CommitWait::Proved;
-    let client = connect::superuser(&shared.ctx).await?;
+    let client = connect::superuser_even_if_full(&shared.ctx).await?;
     let wait = async {
         let (mut done, mut watched) = (BTreeSet::new(), BTreeMap::<i32, Reload>::new());
         loop {
@@ -216,7 +216,7 @@ async fn applied(shared: &Shared, before: &str, limit: Duration) -> Result<bool,
 
 /// The configuration of a new session, which is the postmaster's current configuration.
 async fn look(shared: &Shared) -> Result<Loaded, ConnectError> {
-    let client = connect::superuser(&shared.ctx).await?;
+    let client = connect::superuser_even_if_full(&shared.ctx).await?;
     let seen = loaded(&client).await;
     seen.map_err(|err| ConnectError::Other(chain(&err)))
 }
@@ -233,7 +233,7 @@ async fn loaded(client: &Client) -> Result<Loaded, tokio_postgres::Error> {
 
 /// Runs a query in a new session.
 async fn ask(shared: &Shared, sql: &str) -> Result<Vec<tokio_postgres::Row>, ConnectError> {
-    let client = connect::superuser(&shared.ctx).await?;
+    let client = connect::superuser_even_if_full(&shared.ctx).await?;
     let rows = client.query(sql, &[]).await;
     rows.map_err(|err| ConnectError::Other(chain(&err)))
 }

@@ -12,6 +12,7 @@ mod control;
 pub(crate) mod crash;
 pub(crate) mod health;
 pub(crate) mod idle;
+mod lockout;
 pub(crate) mod monitor;
 mod overridden;
 pub(crate) mod pending;

@@ -297,6 +297,11 @@ impl ProbeState {
                 .is_some_and(|conf| !conf.upstream.streams())
     }
 
+    /// Whether PostgreSQL has denied the last login.
+    pub(crate) fn is_denied(&self) -> bool {
+        self.refusals.denied
+    }
+
     fn forget_server(&mut self) {
         self.session = None;
         self.last = None;
@@ -436,7 +441,7 @@ impl ProbeState {
                 && last.synchronous_standby_names == seen.names
         });
         if !unchanged && !ctx.kept.is_confirmed(&seen) {
-            let fresh = connect::superuser(ctx).await?;
+            let fresh = connect::superuser_even_if_full(ctx).await?;
             sample.synchronous_standby_names = monitor::sync_names(&fresh).await?;
         }
         if sample.synchronous_standby_names == seen.names {

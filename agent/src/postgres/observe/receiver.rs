@@ -38,7 +38,10 @@ pub(crate) async fn end(shared: &Shared, client: &Client, pid: i32) -> Result<()
 /// Terminates a WAL receiver that has been connecting for at least `limit`. PostgreSQL starts a new one.
 pub(crate) async fn end_if_hanging(shared: &Shared, limit: Duration) -> Result<(), String> {
     let which = Which::Hanging(limit);
-    let client = match (connect::superuser(&shared.ctx).await, shared.process_set()) {
+    let client = match (
+        connect::superuser_even_if_full(&shared.ctx).await,
+        shared.process_set(),
+    ) {
         // Without a session, only its title shows the state of the receiver. The samples have measured its wait.
         (
             Err(ConnectError::Rejecting(_) | ConnectError::Denied(..)),

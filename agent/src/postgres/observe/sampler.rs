@@ -2,6 +2,7 @@
 
 use super::crash::Crash;
 use super::idle::Idle;
+use super::lockout::Lockout;
 use super::overridden::Overridden;
 use super::probe::{self, ProbeState};
 use super::waits;
@@ -93,6 +94,7 @@ pub(crate) async fn sampler(shared: Arc<Shared>, pace: Arc<Pace>, stop: Cancella
     let mut asked = pace.asked.subscribe();
     let mut waits = waits::Watch::default();
     let mut idle = Idle::default();
+    let mut lockout = Lockout::default();
     let mut crash = Crash::default();
     let mut overridden = Overridden::default();
     while !stop.is_cancelled() {
@@ -110,6 +112,9 @@ pub(crate) async fn sampler(shared: Arc<Shared>, pace: Arc<Pace>, stop: Cancella
         let sample = Arc::new(probe::sample(&shared.ctx, &mut state).await);
         shared.ctx.lost.note(&shared.ctx, &sample).await;
         crash.note(&sample);
+        if state.is_denied() {
+            lockout.repair(&shared, &sample);
+        }
         overridden.note(&shared, &sample);
         idle.note(&sample, state.wal_file.as_deref());
         let closed = matches!(&sample.sql, Sql::Sample(seen) if seen.closed);

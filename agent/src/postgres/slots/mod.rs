@@ -105,7 +105,7 @@ pub async fn carry_out(ctx: &PgContext, plan: &SlotPlan) -> Vec<String> {
             Some(_) => connect::superuser_to(ctx, database.as_deref(), APPLICATION)
                 .await
                 .map(Arc::new),
-            None => connect::superuser_as(ctx, APPLICATION).await,
+            None => connect::or_monitoring(ctx, connect::superuser_as(ctx, APPLICATION).await),
         };
         let client = match session {
             Ok(client) => client,
