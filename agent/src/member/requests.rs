@@ -108,6 +108,7 @@ impl Member {
             id,
             timeout: body.timeout,
             now: body.raw.get("now") == Some(&true.into()),
+            wait: body.raw.get("wait") == Some(&true.into()),
         });
         self.replies.insert(id, reply);
     }
@@ -131,6 +132,7 @@ impl Member {
             id: self.next_request,
             timeout: None,
             now: false,
+            wait: false,
         });
     }
 

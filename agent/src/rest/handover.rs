@@ -63,8 +63,7 @@ async fn request(
             "received a failover request that names a leader: treating it as a switchover"
         );
     }
-    let waits = body.get("wait") == Some(&Value::Bool(true));
-    match carry_out(shared, &request, &view, config, waits).await {
+    match carry_out(shared, &request, &view, config).await {
         Ok(reply) | Err(reply) => reply.into(),
     }
 }
@@ -99,7 +98,6 @@ async fn carry_out(
     request: &HandoverRequest,
     view: &ClusterView,
     config: &ClusterConfig,
-    waits: bool,
 ) -> Result<Reply, Reply> {
     if request.scheduled_at.is_none() {
         let candidates = request.candidates(view, config)?;
@@ -122,7 +120,7 @@ async fn carry_out(
     if let Some(dropped) = &dropped {
         tracing::warn!("{dropped}, because of the new request");
     }
-    let timeout = timeout(shared, HandoverRequest::patience(config), waits);
+    let timeout = timeout(shared, HandoverRequest::patience(config), request.wait);
     let outcome = outcome_of(shared, request, view, timeout, written).await;
     let Some(dropped) = dropped else {
         return outcome;

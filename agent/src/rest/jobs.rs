@@ -8,6 +8,7 @@ use super::{ReplyTo, RestRequest};
 use crate::clock;
 use crate::lease::peers::ADDRESSEE;
 use axum::extract::State;
+use axum::http::header::{HeaderMap, USER_AGENT};
 use garden_report::rest::RestartBody;
 use garden_report::rest::requests::{ReinitBody, failsafe_caller, failsafe_obstacle};
 use garden_report::rest::status::sample;
@@ -48,8 +49,16 @@ fn answer_or(reply: Option<(u16, String)>, code: u16, text: &str) -> Answer {
 pub(super) async fn restart(
     State(shared): State<Arc<Shared>>,
     Now(published): Now,
-    MaybeBody(body): MaybeBody,
+    headers: HeaderMap,
+    MaybeBody(mut body): MaybeBody,
 ) -> Answer {
+    // `gardenctl` always waits. It cannot say so in the body, because Patroni and older agents refuse unknown keys.
+    let program = headers.get(USER_AGENT);
+    if program.is_some_and(|name| name.as_bytes().starts_with(b"garden-agent/"))
+        && !body.contains_key("schedule")
+    {
+        body.insert("wait".into(), true.into());
+    }
     let body = match RestartBody::parse(&body, published.paused, clock::wall()) {
         Ok(body) => body,
         Err(reply) => return reply.into(),

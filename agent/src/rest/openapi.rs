@@ -129,7 +129,7 @@ fn body(known: &Operation) -> Value {
         "failover" => json!({"candidate": text, "wait": flag}),
         "restart" => json!({
             "schedule": text, "role": {"enum": ["primary", "standby_leader", "replica"]},
-            "postgres_version": text, "timeout": any, "restart_pending": flag, "now": flag,
+            "postgres_version": text, "timeout": any, "restart_pending": flag, "now": flag, "wait": flag,
         }),
         "reinitialize" => json!({"force": flag, "from-leader": flag}),
         "failsafe" => json!({

@@ -135,7 +135,7 @@ impl World {
         if !self.takes_requests(n) {
             return;
         }
-        let id = self.new_request();
+        let (id, wait) = (self.new_request(), !self.conditions.impatient);
         let agent = self.agent(n);
         let job = agent.o.job.as_ref().map(|running| &running.job);
         if matches!(job, None | Some(Job::StartStandby { .. }))
@@ -145,6 +145,7 @@ impl World {
                 id,
                 timeout: None,
                 now: false,
+                wait,
             });
             self.decide(n);
         }
@@ -328,8 +329,11 @@ impl World {
                 return;
             }
             Kind::Failover => FailoverRecord::value(None, Some(&candidate), None),
-            Kind::Switchover => FailoverRecord::value(Some(&leader.as_str().into()), None, None),
-            _ => FailoverRecord::value(Some(&leader.as_str().into()), Some(&candidate), None),
+            _ => {
+                let named = (kind != Kind::Switchover).then_some(&candidate);
+                let wait = !self.conditions.impatient;
+                FailoverRecord::value_with(Some(&leader.as_str().into()), named, None, false, wait)
+            }
         };
         self.write_request(value);
     }

@@ -311,5 +311,6 @@ pub fn requested_restart(scene: &mut Fixture) {
         id: 9,
         timeout: None,
         now: false,
+        wait: false,
     });
 }

@@ -69,7 +69,7 @@ fn in_checkpoint(scene: Fixture) -> Fixture {
     assert!(memory.preparation.is_some(), "{memory:?}");
     scene.with(|scene| {
         scene.m = memory;
-        scene.o.now = NOW + Duration::from_secs(3);
+        scene.o.now = NOW + Duration::from_secs(2);
         scene.o.dcs.confirmed_at = scene.o.now;
         scene.o.in_flight.insert(Task::Checkpoint);
     })

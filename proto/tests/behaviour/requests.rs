@@ -166,6 +166,12 @@ pub fn asked(request: &str, dynamic: Value) -> Fixture {
                     ..PeerAnswer::default()
                 };
                 scene.o.peers.insert(name.into(), answer);
+                if let Sql::Sample(sample) = &mut scene.o.postgres.sql {
+                    sample.wal_senders.push(WalSender {
+                        application_name: name.into(),
+                        ..WalSender::default()
+                    });
+                }
             }
             scene.o.guardian.armed = Some(Armed {
                 epoch: Epoch(0),

@@ -7,6 +7,7 @@ use crate::args::{Failover, Switchover};
 use crate::error::{CtlResult, chain, declined, says};
 use crate::output::console::{self, confirm, prompt};
 use crate::reports::members;
+use crate::roll::survey;
 use crate::{say, sayn};
 use garden_client::http::{HttpError, HttpResponse};
 use garden_config::value::python_repr;
@@ -65,6 +66,7 @@ pub async fn switchover(session: &Session, args: Switchover) -> CtlResult<()> {
     };
     let candidate = candidate(&cluster, Kind::Switchover, named, force)?;
     if !args.now {
+        refuse_last_stop(session, &cluster).await?;
         session.add_profiles(&mut cluster).await;
     }
     print_differences(&cluster, candidate.as_deref());
@@ -93,6 +95,23 @@ pub async fn switchover(session: &Session, args: Switchover) -> CtlResult<()> {
         now: args.now,
     };
     go(session, &cluster, request, force).await
+}
+
+/// Fails if the leader is known not to start again, as a restart and `roll` do.
+async fn refuse_last_stop(session: &Session, cluster: &Cluster) -> CtlResult<()> {
+    let leader = cluster.leader_member();
+    let Some((name, record)) = leader.filter(|(_, record)| record.is_running()) else {
+        return Ok(());
+    };
+    match survey::known_obstacle(session, record).await {
+        None => Ok(()),
+        Some(obstacle) => says(
+            format!(
+                "PostgreSQL on {name} would not start again, so it was not stopped: {obstacle}"
+            ),
+            "correct that first, or add --now to switch over and be left without this member",
+        ),
+    }
 }
 
 fn print_differences(cluster: &Cluster, candidate: Option<&str>) {
@@ -483,6 +502,7 @@ async fn write_key(cluster: &Cluster, request: &OperatorRequest) -> CtlResult<()
             candidate.as_ref(),
             at.as_deref(),
             request.now,
+            false,
         ),
     };
     let txn = Txn::always(vec![Op::put(Key::Failover, value)]);

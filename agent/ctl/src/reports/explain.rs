@@ -50,6 +50,10 @@ pub async fn explain(session: &Session, args: Explain) -> CtlResult<()> {
         },
     };
     let facts = cluster.facts();
+    if let Some(problem) = problems::unknown_cluster(&facts) {
+        print(&format!("{problem}."), 0);
+        return Ok(());
+    }
     for (name, record) in members {
         print(&format!("{name}: {}", tree::place(&facts, name, record)), 0);
         let seen = problems::from_outside(&facts, name, record);

@@ -114,6 +114,14 @@ pub async fn of_member(
     }
 }
 
+/// Why this member would not start again, if it says so promptly. A leader that hangs must not delay its switchover.
+pub async fn known_obstacle(session: &Session, record: &MemberRecord) -> Option<String> {
+    const LIMIT: Duration = Duration::from_secs(5);
+    record.capabilities.as_ref()?;
+    let request = session.request(record, Method::GET, Some("garden/restart"), None, LIMIT);
+    Report::parse(&request.await.ok()?.json().ok()?)?.obstacle
+}
+
 /// Fails if one of these members would not start again.
 pub fn refuse_obstacles<'r>(
     reports: impl Iterator<Item = (&'r MemberName, &'r Report)>,

@@ -63,7 +63,8 @@ async fn restart(
 ) -> Result<JobEnd, JobError> {
     would_start::check(job, standby, follow).await?;
     let stop = Stop {
-        checkpoint_first: true,
+        // The checkpoints of a primary belong to its preparation, which knows how much time there is.
+        checkpoint_first: standby,
         ..Stop::fast(None)
     };
     stop::halt(job, &stop).await?;

@@ -73,7 +73,7 @@ fn a_copy_of_a_standby_does_not_wait_for_synchronous_standbys() {
     as_postgres(async {
         let a = primary("a", 23210, "").await;
         let mut b = Node::with_cluster("b", 23211, "", |cluster| {
-            cluster.synchronous_mode = proto::config::SyncMode::On;
+            cluster.synchronous_mode = proto::config::SyncMode::Quorum;
         });
         assert_eq!(b.job(clone_of(&a)).await, JobEnd::Done);
         b.streams_from(&a).await;

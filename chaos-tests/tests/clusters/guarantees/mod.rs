@@ -11,7 +11,9 @@ mod failsafe;
 mod lost_etcd;
 mod older_disks;
 mod pause;
+mod refusals;
 mod requests;
+mod shutdowns;
 pub mod steps;
 mod takeovers;
 

@@ -4,7 +4,8 @@ use super::quorum;
 use crate::networked::scene;
 use anyhow::ensure;
 use chaos_tests::Fault;
-use serde_json::json;
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
 
 #[test]
 fn a_switchover_without_the_agent_of_a_voter_leaves_a_leader() {
@@ -30,6 +31,43 @@ fn a_primary_that_vanished_in_pause_is_replaced_before_wal_receiver_timeout() {
         scene.member(0)?.lose()?;
         scene.cluster.patch(json!({ "pause": null })).await?;
         scene.writes_on(&[1]).await
+    });
+}
+
+#[test]
+fn a_failover_is_refused_while_a_replaced_primary_runs() {
+    scene(3, json!({}), async |scene| {
+        let cluster = &scene.cluster;
+        cluster.ctl_ok(&["pause", "--wait"]).await?;
+        scene.cut_off(0)?;
+        let forced = [
+            "failover",
+            "--force",
+            "--candidate=node2",
+            "--old-primary-is-down",
+        ];
+        scene.member(0)?.signal_agent(Signal::SIGSTOP)?;
+        cluster.ctl_ok(&forced).await?;
+        scene.writes_on(&[1]).await?;
+        scene.member(0)?.signal_agent(Signal::SIGCONT)?;
+        scene.network.heal()?;
+        scene
+            .member(0)?
+            .logs("a member without the leader lock")
+            .await?;
+        let is_primary = |key: &Value| key["role"] == "primary";
+        cluster
+            .key_until("members/node1", "a primary", is_primary)
+            .await?;
+        cluster.pg_ctl(scene.member(1)?, &["stop"])?;
+        cluster.key_until("leader", "none", Value::is_null).await?;
+        let (_, printed) = cluster
+            .ctl(&["failover", "--force", "--candidate=node3"])
+            .await?;
+        ensure!(printed.contains("node1 may still take writes"), "{printed}");
+        let listed = cluster.ctl_ok(&["list"]).await?;
+        ensure!(listed.contains("node1 runs as a primary"), "{listed}");
+        Ok(())
     });
 }
 

@@ -74,6 +74,14 @@ impl Fixture {
         suspend(self.member(0)?.sql(&query).await?.parse()?)
     }
 
+    /// Suspends a member's checkpointer, as if it were in a long checkpoint, and returns it.
+    pub async fn suspend_checkpointer(&self, member: usize) -> Result<Pid> {
+        let query = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'";
+        let pid = self.member(member)?.sql(query).await?.parse()?;
+        suspend(pid)?;
+        Ok(Pid::from_raw(pid))
+    }
+
     /// Opens a transaction on node1 that blocks the writers.
     pub async fn block_writers(&self) -> Result<Client> {
         let client = session::client(self.member(0)?.postgres_port).await?;

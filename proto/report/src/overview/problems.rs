@@ -97,7 +97,6 @@ pub(super) fn all(facts: &Facts, changes: bool) -> Vec<Problem> {
         };
         all.push(Problem::new(fact, Some("Run `gardenctl doctor`")).critical_if(true));
     }
-    all.extend(second_primaries(facts));
     all.extend(missing_members(facts));
     for (name, record) in facts.members() {
         let reported = all.iter().any(|one| one.member.as_ref() == Some(name));
@@ -164,6 +163,7 @@ fn of_cluster(facts: &Facts) -> Vec<Problem> {
         let full = Problem::new("etcd is full, so there is no failover", Some(action));
         found.push(full.critical_if(true));
     }
+    found.extend(second_primaries(facts));
     found.extend(commits_blocked(facts));
     found.extend(archive_gap(facts));
     found.extend(facts.config_problems.iter().map(|problem| {
@@ -174,14 +174,20 @@ fn of_cluster(facts: &Facts) -> Vec<Problem> {
             Some(&format!("Correct it with `gardenctl edit-config {scope}`")),
         )
     }));
+    found.extend(unknown_cluster(facts));
+    found
+}
+
+/// Reports that etcd has no key of this cluster.
+pub fn unknown_cluster(facts: &Facts) -> Option<Problem> {
+    let scope = &facts.scope;
     let unknown = facts.members().next().is_none() && facts.view.initialize.is_none();
-    if unknown && facts.etcd != EtcdState::Unavailable {
+    (unknown && facts.etcd != EtcdState::Unavailable).then(|| {
         let action = "Check the name, and namespace in the configuration. If Patroni runs with a section `etcd`, the \
             cluster is in the v2 store, which only patronictl reads";
         let unknown = Problem::new(&format!("etcd knows no cluster {scope}"), Some(action));
-        found.push(unknown.critical_if(true));
-    }
-    found
+        unknown.critical_if(true)
+    })
 }
 
 /// Reports that all commits hang: too few synchronous standbys are streaming, and
@@ -193,10 +199,13 @@ pub fn commits_blocked(facts: &Facts) -> Option<Problem> {
             .get("commits_wait_seconds")?
             .as_u64()?;
         let fact = format!("commits have waited {seconds} s for the synchronous standbys");
-        Some(
-            Problem::new(&fact, Some("Check their disks, and the network to them"))
-                .critical_if(true),
-        )
+        let action = match facts.view.sync.standbys.is_empty() {
+            true => {
+                "None is left, but PostgreSQL stops waiting only when its running checkpoint ends"
+            }
+            false => "Check their disks, and the network to them",
+        };
+        Some(Problem::new(&fact, Some(action)).critical_if(true))
     })
 }
 

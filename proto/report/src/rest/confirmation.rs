@@ -1,7 +1,7 @@
 //! Notices that commits wait for standbys which still seem to stream, as after a silent failure of the network.
 
 use proto::core::judge::standby_names::parse_names;
-use proto::core::seen::{LocalPostgres, Sql};
+use proto::core::seen::{CommitWait, LocalPostgres, Sql};
 use proto::time::MonoTime;
 use proto::wal::Lsn;
 use serde::{Deserialize, Serialize};
@@ -21,7 +21,9 @@ impl Unconfirmed {
         };
         let names = parse_names(&sample.synchronous_standby_names)
             .filter(|names| !names.names.is_empty() && !sample.in_recovery);
-        let needed = names.map_or(0, |names| names.count as usize);
+        // Until the checkpointer has loaded an empty setting, commits wait for a standby that does not exist.
+        let lingers = sample.commit_wait == CommitWait::Lingering && !sample.in_recovery;
+        let needed = names.map_or(usize::from(lingers), |names| names.count as usize);
         let waits = |(position, _): &(Lsn, MonoTime)| {
             sample
                 .wal_senders
@@ -47,6 +49,20 @@ impl Unconfirmed {
 mod tests {
     use super::*;
     use proto::core::seen::{SqlSample, WalSender};
+
+    #[test]
+    fn a_wait_for_the_checkpointer_is_reported() {
+        let at = |second: u64| LocalPostgres {
+            sql: Sql::Sample(Box::new(SqlSample {
+                commit_wait: CommitWait::Lingering,
+                ..SqlSample::default()
+            })),
+            sql_at: MonoTime(second * 1_000_000_000),
+            ..LocalPostgres::default()
+        };
+        let state = Unconfirmed::default().after(&at(1)).after(&at(6));
+        assert_eq!(state.seconds(&at(6)), Some(5));
+    }
 
     #[test]
     fn a_standby_that_trails_is_no_wait_but_one_that_stands_still_is() {

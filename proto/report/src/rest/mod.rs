@@ -158,7 +158,7 @@ impl Published {
             last_view: None,
             dcs_last_seen: WallTime::default(),
             postgres: Arc::default(),
-            state: PgState::Stopped,
+            state: PgState::Starting,
             role: PgRole::Uninitialized,
             leader_until: None,
             lease_until: None,

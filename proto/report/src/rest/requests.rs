@@ -132,8 +132,8 @@ impl RestartBody {
                 }
                 // As in Patroni, the value of this key is ignored.
                 "restart_pending" => read.restart_pending = true,
-                // This key is read later from `raw`: see `RequestedRestart::now`.
-                "now" if value.is_boolean() => {}
+                // These keys are read later from `raw`: see `RequestedRestart`.
+                "now" | "wait" if value.is_boolean() => {}
                 other => {
                     let text = format!("Unknown filter for the scheduled restart: {other}");
                     return Err(Reply::new(400, text));

@@ -24,6 +24,8 @@ pub struct Harm {
     /// When the current outage of etcd began, if the primary had suffered no fault.
     outage_since: Option<T>,
     overlap_since: Option<T>,
+    /// Since when a primary whose agent stops has taken writes that no standby receives.
+    unreplicated_since: Option<T>,
     standby_lost_at: T,
     /// A fault other than an outage of etcd or a lost standby has occurred.
     disturbed: bool,
@@ -45,6 +47,7 @@ impl World {
     pub fn look_for_harm(&mut self) {
         self.recovery_is_bounded();
         self.standbys_serve_without_etcd();
+        self.stop_takes_no_unreplicated_writes();
         let announced = |n: &usize| self.nodes[*n].pg.writable() && self.announced(*n);
         let primaries: Vec<usize> = (0..self.nodes.len()).filter(announced).collect();
         // With a profile, the lease is extended less often than the standbys wait.
@@ -90,6 +93,24 @@ impl World {
             self.fail("start timeout: the leader still recovers beside a good candidate");
         } else if at_once && took > PATIENCE + REACTION && self.faults.len() == 1 {
             self.fail("recovery in place: the leader recovers beside a synchronous standby");
+        }
+    }
+
+    /// Patroni stops its primary at once, so commits during our preparation must reach a standby.
+    fn stop_takes_no_unreplicated_writes(&mut self) {
+        let is_orderly = self.faults.iter().all(|f| f.kind == Kind::Shutdown);
+        let lingers = self.primary().is_some_and(|n| {
+            let agent = self.nodes[n].agent.as_ref();
+            agent.is_some_and(|agent| agent.o.requests.shutdown)
+                && (0..self.nodes.len()).all(|m| m == n || self.nodes[m].agent.is_none())
+        });
+        if lasting(
+            &mut self.checks.harm.unreplicated_since,
+            is_orderly && lingers,
+            self.now,
+        ) >= SEC
+        {
+            self.fail("orderly stop: the primary takes writes after all standbys have stopped");
         }
     }
 

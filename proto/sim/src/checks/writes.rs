@@ -17,6 +17,7 @@ pub fn is_clear_cut(kind: Kind) -> bool {
     let momentary = [PgCrash, GuardianKilled, WatchLost, LeaseRevoked, Restart];
     let requests = [Switchover, SwitchoverTo, Failover, Scheduled, Forget];
     let changes = [FailoverTag, Renamed, FailsafeMode, SyncMode, Patroni];
+    let refusals = [PromotionRefused, LoginsRefused, PgSilent, SlowReload];
     let others = [
         AddressReused,
         EtcdLate,
@@ -34,6 +35,7 @@ pub fn is_clear_cut(kind: Kind) -> bool {
         &momentary,
         &requests,
         &changes,
+        &refusals,
         &others,
     ]
     .iter()
@@ -70,9 +72,10 @@ impl World {
         let (agent, pg) = (self.nodes[n].agent.as_ref(), &self.nodes[n].pg);
         let prepares = agent.is_some_and(|agent| agent.m.preparation.is_some());
         let is_alone = || !self.conns.values().any(|conn| conn.primary == n);
-        pg.checkpoint_until > self.now
-            && (prepares || (pg.waits_were_wanted && pg.writable()))
-            && (pg.shown.is_empty() || is_alone())
+        let is_ours =
+            pg.checkpoint_until > self.now && (prepares || (pg.waits_were_wanted && pg.writable()));
+        let is_busy = self.nodes[n].slow_reload_until > self.now && pg.writable();
+        (is_ours || is_busy) && (pg.shown.is_empty() || is_alone())
     }
 
     fn faults_are_clear_cut(&self) -> bool {
@@ -127,7 +130,12 @@ impl World {
         let node = &self.nodes[n];
         let stays = node.agent.as_ref().is_some_and(|a| !a.o.requests.shutdown);
         let runs = node.pg.run == Run::Running && node.disk.dir == DataDir::Initialised;
-        stays && runs && self.answers_rest(n) && self.net.both(Plane::Etcd, n, ETCD)
+        let reaches_etcd = self.answers_rest(n) && self.net.both(Plane::Etcd, n, ETCD);
+        stays && runs && reaches_etcd && !self.is_silent(n)
+    }
+
+    fn is_silent(&self, n: usize) -> bool {
+        self.nodes[n].logins_refused > 0 || self.nodes[n].pg.silent_until > self.now
     }
 
     fn has_good_candidate(&self) -> bool {
@@ -142,7 +150,7 @@ impl World {
         connected && enough && fit.iter().any(|n| self.may_lead(*n, &fit))
     }
 
-    /// A leader that reaches etcd is not replaced, whatever keeps it from committing.
+    /// A leader that reaches etcd is not replaced, whatever keeps it from committing, unless it is still a standby.
     fn lock_is_occupied(&self) -> bool {
         let owner = self.store.get("leader").map(|entry| entry.value.as_str());
         let holds = |n: usize| {
@@ -150,7 +158,11 @@ impl World {
                 && self.answers_rest(n)
                 && self.net.ok(Plane::Etcd, n, ETCD)
         };
-        (0..self.nodes.len()).any(|n| holds(n) && !self.is_fit(n))
+        let must_give_way = |n: usize| {
+            let pg = &self.nodes[n].pg;
+            pg.run == Run::Running && pg.in_recovery && self.is_silent(n)
+        };
+        (0..self.nodes.len()).any(|n| holds(n) && !self.is_fit(n) && !must_give_way(n))
     }
 
     fn may_repair_itself(&self) -> bool {
@@ -173,12 +185,22 @@ impl World {
         };
         let sync = self.sync_key();
         let votes = |m: &&usize| sync.lists(&self.names[**m]);
+        // A candidate that refuses its promotion must not keep `/sync` to itself.
+        let leaves_it_to_us = |m: &usize| {
+            sync.leader.as_ref() == Some(&self.names[*m])
+                && self.config.synchronous_mode == proto::config::SyncMode::On
+                && self.nodes[*m].script_fails > 0
+                && self.nodes[*m].pg.in_recovery
+                && place(*m) == place(n)
+        };
         let has_everything = match self.config.is_synchronous() && sync.is_active() {
+            true if fit.iter().any(leaves_it_to_us) => true,
             true => votes(&&n) && fit.iter().filter(votes).count() > self.votes_needed(),
             false => !self.exceeds_the_maximum_lag(n) && !self.has_diverged(n),
         };
         !self.nodes[n].tags.nofailover()
             && self.nodes[n].watchdog_failed == 0
+            && self.nodes[n].script_fails == 0
             && !self.is_unknown_to_the_leader(n)
             && !self.waits_a_week(n)
             && !self.may_lack_reverted_wal(n)

@@ -65,7 +65,7 @@ impl World {
                 if begins {
                     if let Some(agent) = node.agent.as_mut() {
                         agent.o.requests.shutdown = true;
-                        if n % 2 == 1 {
+                        if !self.conditions.impatient {
                             agent.o.requests.urgency = proto::core::seen::Urgency::Awaited;
                         }
                     }
@@ -118,6 +118,7 @@ impl World {
                     self.files_mended(n);
                 }
             }
+            Kind::PromotionRefused if fault.dice % 4 == 3 => count(&mut node.script_fails, begins),
             Kind::PromotionRefused if begins => node.refuse_promotions += 1,
             _ => {}
         }

@@ -174,7 +174,7 @@ impl World {
                 timeout,
                 ..
             } => timeout.map_or(CHECKPOINT_LIMIT, nanos),
-            Job::Restart { .. } => CHECKPOINT_LIMIT,
+            Job::Restart { .. } if self.nodes[n].disk.signal => CHECKPOINT_LIMIT,
             _ => return Some(stage),
         };
         let runs = self.nodes[n].pg.is_open();
@@ -400,8 +400,9 @@ impl World {
                 if self.nodes[n].pg.run != Run::Running {
                     return self.failed_job(n, "PostgreSQL does not run");
                 }
-                if self.nodes[n].refuse_promotions > 0 {
-                    self.nodes[n].refuse_promotions -= 1;
+                let node = &mut self.nodes[n];
+                if node.refuse_promotions + node.script_fails > 0 {
+                    node.refuse_promotions = node.refuse_promotions.saturating_sub(1);
                     let refused = Failure::PrePromote("exit status 1".into());
                     return self.end_job(n, JobEnd::Failed(refused));
                 }

@@ -22,12 +22,22 @@ impl World {
         pg.waits_were_wanted =
             (streams || self.config.synchronous_mode_strict) && !pg.shown.is_empty();
         let begins = pg.checkpoint_until.max(self.now);
-        let last = pg
-            .checkpoint_began
-            .replace(begins)
-            .filter(|_| !self.conditions.saturated);
-        pg.checkpoint_until =
-            begins + last.map_or(full, |last| full.min((begins - last) / WRITE_SPEED));
+        // Clients dirty no buffer once the shutdown has begun.
+        let dirtied_until = if pg.run == Run::Stopping {
+            self.now
+        } else {
+            begins
+        };
+        let speed = if self.conditions.saturated {
+            1
+        } else {
+            WRITE_SPEED
+        };
+        let last = pg.checkpoint_began.replace(begins);
+        pg.checkpoint_until = begins
+            + last.map_or(full, |last| {
+                full.min(dirtied_until.saturating_sub(last) / speed)
+            });
         self.trace.reach("long-checkpoint");
         pg.checkpoint_until - self.now
     }

@@ -19,6 +19,8 @@ pub struct Conditions {
     pub saturated: bool,
     /// How much longer than usual each message to or from etcd takes during the fault `EtcdLate`.
     pub etcd_later: T,
+    /// The callers of planned stops do not say that they wait.
+    pub impatient: bool,
 }
 
 impl Conditions {
@@ -35,6 +37,7 @@ impl Conditions {
             unattended: true,
             saturated: seconds % 5 == 1,
             etcd_later: 0,
+            impatient: rng.clone().fork().fork().bool(),
             stranded: rng.clone().u32(0..8) == 0,
             fencing: match rng.clone().fork().u64(0..60) {
                 seconds @ 1..=5 => seconds * SEC,

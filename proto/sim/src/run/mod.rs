@@ -30,6 +30,8 @@ pub struct Outcome {
     pub events: u64,
     pub acks: u64,
     pub strict_acks: u64,
+    /// The acknowledged commits that the last primary lacks.
+    pub lost: usize,
     pub time: T,
     /// The primary at the end, its timeline, and the epoch of the lease record.
     pub leader: Option<usize>,
@@ -37,6 +39,8 @@ pub struct Outcome {
     pub epoch: u64,
     /// The longest time between two acknowledged commits.
     pub pause: T,
+    /// The time from the start of the schedule until the last primary became writable.
+    pub writable_after: T,
 }
 
 impl Outcome {
@@ -185,8 +189,12 @@ fn run_plan(plan: &Plan, nursery: &mut Nursery, told: bool) -> Outcome {
         settle(&mut world, plan);
     }
     let time = world.now - began;
+    let writable_since = world
+        .primary()
+        .and_then(|n| world.nodes[n].pg.writable_since);
     let mut outcome = outcome(world, None);
     outcome.time = time;
+    outcome.writable_after = writable_since.map_or(0, |at| at.saturating_sub(began));
     outcome
 }
 
@@ -206,8 +214,15 @@ fn prepare(plan: &Plan, nursery: &mut Nursery, told: bool) -> Result<World, (Box
 
 fn outcome(world: World, failed: Option<String>) -> Outcome {
     let leader = world.leader().ok();
+    let lost = leader.map_or(0, |n| {
+        let acknowledged = world.commits.iter().filter(|c| c.acked_at.is_some());
+        acknowledged
+            .filter(|c| !world.node_holds(n, (c.branch, c.lsn)))
+            .count()
+    });
     Outcome {
         leader,
+        lost,
         timeline: leader.map_or(0, |n| world.branches[world.nodes[n].disk.branch].tli),
         epoch: world.record().map_or(0, |record| record.epoch.0),
         failed: world.failed.or(failed),
@@ -218,6 +233,7 @@ fn outcome(world: World, failed: Option<String>) -> Outcome {
         pause: world.checks.longest_pause,
         strict_acks: world.checks.strict_acks,
         time: world.now,
+        writable_after: 0,
         trace: world.trace,
     }
 }

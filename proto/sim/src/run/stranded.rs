@@ -49,7 +49,13 @@ pub(super) fn run(world: &mut World, plan: &Plan) {
     let reaches = |leader: usize| {
         world.net.both(Plane::Agent, leader, n) && world.net.both(Plane::Etcd, leader, ETCD)
     };
-    if !world.is_fit(n) || world.waits_a_week(n) || !world.lock_holder().is_none_or(reaches) {
+    // No request overrides `pre_promote`.
+    let refuses = world.nodes[n].script_fails + world.nodes[n].refuse_promotions > 0;
+    if refuses
+        || !world.is_fit(n)
+        || world.waits_a_week(n)
+        || !world.lock_holder().is_none_or(reaches)
+    {
         return;
     }
     // Such a fault would begin only after the advice, on the member that takes the lock.

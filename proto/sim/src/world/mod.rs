@@ -61,6 +61,8 @@ pub struct Node {
     pub watchdog_failed: u32,
     /// Promotions that `pre_promote` will refuse.
     pub refuse_promotions: u32,
+    /// Faults during which it refuses all of them.
+    pub script_fails: u32,
     /// `restore_command` does not return: nothing is restored, no start and no promotion ends.
     pub restore_hangs: u32,
     /// A configuration file of PostgreSQL has an error.
@@ -116,6 +118,7 @@ impl Node {
             hidden: 0,
             watchdog_failed: 0,
             refuse_promotions: 0,
+            script_fails: 0,
             restore_hangs: 0,
             broken_files: 0,
             unread: None,

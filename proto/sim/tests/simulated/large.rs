@@ -41,6 +41,30 @@ fn the_preparation_ends_if_clients_are_as_fast_as_the_disk() {
     }
 }
 
+/// Patroni needs two checkpoints for a request, and one for a signal.
+#[test]
+fn a_caller_that_does_not_wait_gets_its_stop_within_the_usual_limit() {
+    for (kind, checkpoint, limit) in [(Switchover, 8, 20), (Restart, 8, 20), (Shutdown, 22, 30)] {
+        for impatient in [true, false] {
+            println!("{kind:?}, impatient: {impatient}");
+            let mut plan = large(3, "quorum", &[(kind, 0, 0, 120_000)]);
+            plan.conditions.checkpoint = checkpoint * SEC;
+            (plan.conditions.saturated, plan.conditions.impatient) = (true, impatient);
+            always(plan, |run| {
+                println!("writable after {} s", run.writable_after / SEC);
+                (SEC..limit * SEC).contains(&run.writable_after) == impatient
+            });
+        }
+    }
+}
+
+#[test]
+fn a_request_that_has_timed_out_anyway_is_prepared_in_full() {
+    let mut plan = large(3, "quorum", &[(Switchover, 0, 0, 120_000)]);
+    plan.conditions.impatient = true;
+    always(plan, |run| run.promotions == 1 && run.pause < 4 * SEC);
+}
+
 #[test]
 fn a_preparation_does_not_delay_a_failover() {
     for kind in PLANNED {
@@ -175,7 +199,6 @@ fn a_switchover_continues_if_the_member_is_lost_during_its_rewind() {
 #[test]
 fn a_stopping_agent_waits_for_the_rewind_of_its_only_standby() {
     for at in (25_000..150_000).step_by(20_000) {
-        // Only the first leader runs under a simulated systemd, which waits for its agent.
         let faults = [
             (Switchover, 0, 0, 1),
             (Isolate, 1, 200_000, 20_000),

@@ -10,8 +10,10 @@ mod leftovers;
 mod mutations;
 mod older_disks;
 mod random;
+mod refusals;
 mod scenarios;
 mod settings;
+mod shutdowns;
 mod slow_host;
 mod unlisted;
 

@@ -307,9 +307,28 @@ pub fn second_primary(
     } else if config.pause && held.is_some_and(|record| record.owner != *candidate) {
         String::from("it has not released the leader lock, and in pause nothing stops it")
     } else {
-        return None;
+        let other = replaced_primary(view, candidate).filter(|_| config.pause)?;
+        let why = "it runs as a primary, and in pause nothing stops it";
+        return Some(refusal(other.as_str(), why));
     };
     Some(refusal(leader, &why))
+}
+
+/// A member that reports a running primary although another one has led last. The key of that last leader does not
+/// count, because it may be older than its release of the lock.
+fn replaced_primary<'v>(view: &'v ClusterView, candidate: &MemberName) -> Option<&'v MemberName> {
+    let record = view
+        .record
+        .as_ref()
+        .filter(|_| super::tenure::is_native(view));
+    let last = &record?.record.owner;
+    let mut others = view
+        .members
+        .iter()
+        .filter(|(name, _)| *name != candidate && *name != last);
+    let (name, _) =
+        others.find(|(_, entry)| entry.record.is_running() && entry.record.is_primary())?;
+    Some(name)
 }
 
 /// The sentence with which a failover is refused because `leader` may still be the primary.

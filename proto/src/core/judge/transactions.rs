@@ -396,7 +396,15 @@ pub fn name_candidate(request: &FailoverRecord, candidate: &MemberName) -> Txn {
     let value = match request.old_primary_is_down && !request.is_switchover() {
         true => FailoverRecord::overriding(candidate),
         false => {
-            FailoverRecord::value_with(request.leader.as_ref(), Some(candidate), None, request.now)
+            // The caller of a scheduled request has had its response.
+            let wait = request.wait || request.scheduled_at.is_some();
+            FailoverRecord::value_with(
+                request.leader.as_ref(),
+                Some(candidate),
+                None,
+                request.now,
+                wait,
+            )
         }
     };
     Txn::when(

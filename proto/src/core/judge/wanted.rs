@@ -32,6 +32,8 @@ fn names(role: Role<'_>, config: &ClusterConfig) -> Option<String> {
     let managed = config.is_synchronous();
     let strict = managed && config.synchronous_mode_strict;
     match role {
+        // Such a standby is promoted without names, and only the checkpointer could end the wait for a placeholder.
+        Role::Standby if config.synchronous_mode == SyncMode::On && !strict => Some(String::new()),
         // The placeholder matches no standby, so no commit is acknowledged before real names are chosen (guarantee
         // S9). On a standby it also prepares the checkpointer, which may be too busy to reload at a promotion.
         Role::Standby => managed.then(placeholder),

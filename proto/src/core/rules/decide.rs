@@ -7,7 +7,7 @@
 
 use super::context::Context;
 use super::lead::{promotion, recovered};
-use super::steps::{archive, by_hand, expiry, older_data, remember, withdraw};
+use super::steps::{archive, by_hand, configure, expiry, heirs, older_data, remember, withdraw};
 use super::steps::{
     claim, doubt, epochs, fence, outdated, release, stalls, standing, stop, upstream,
 };
@@ -57,6 +57,7 @@ pub fn decide(o: &Observation, memory: &Memory, s: &Settings) -> (Decision, Memo
     cx.memory.race.look(cx.lock == Lock::Free, record);
     recovered::unready_while_recovering(&mut cx);
     promotion::watch(&mut cx);
+    heirs::take_note(&mut cx);
     upstream::take_note(&mut cx);
     archive::take_note(&mut cx);
     if let Some((request, why)) = expiry::expired(&mut cx) {
@@ -194,7 +195,11 @@ fn by_local_state(cx: &mut Context) -> Reason {
             Reason::Orphans
         }
         Process::Gone => down::decide(cx),
-        Process::Alive { .. } => running(cx),
+        Process::Alive { .. } => {
+            let reason = running(cx);
+            configure::changed_settings(cx);
+            reason
+        }
     }
 }
 

@@ -314,6 +314,8 @@ fn promoted(cx: &mut Context, finished: &Finished) {
                 .candidacy
                 .abstain(cx.seen.now + cx.settings.cluster.timing.ttl());
         }
+        // PostgreSQL is stopped next, and its control file then shows whether it was promoted.
+        JobEnd::Cancelled if cx.seen.requests.shutdown => {}
         JobEnd::Failed(_) | JobEnd::Cancelled | JobEnd::Stopped { .. } => {
             cx.memory.candidacy.promotion_ended(false);
             back_off(cx);

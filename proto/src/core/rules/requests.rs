@@ -3,7 +3,7 @@
 
 use super::context::Context;
 use super::hold::Gate;
-use super::preparation::{self, PlannedStop};
+use super::preparation::{self, Budget, PlannedStop};
 use super::steps::{configure, standing, upstream};
 use crate::core::decision::{Action, LogLevel, OperatorRequest, RequestOutcome};
 use crate::core::judge::tenure::Lock;
@@ -175,11 +175,12 @@ fn is_preparing(cx: &Context) -> bool {
 }
 
 /// Whether the restart may begin, or why it is refused; `None` while it is being prepared.
-fn prepared(cx: &mut Context, now: bool) -> Option<Result<(), String>> {
+fn prepared(cx: &mut Context, now: bool, budget: Budget) -> Option<Result<(), String>> {
     let planned = PlannedStop {
         change: PlannedChange::Restart,
         successors: &[],
         now,
+        budget,
     };
     match preparation::before(cx, &planned) {
         Gate::Open => Some(Ok(())),
@@ -202,7 +203,7 @@ pub fn requested_restart(cx: &mut Context) -> Option<Reason> {
         Some(request) if cx.memory.requests.restart_done == Some(request.id) => return None,
         Some(_) if is_late(cx, cx.memory.requests.restart) && !is_preparing(cx) => return None,
         Some(request) => {
-            if let Err(why) = prepared(cx, request.now)? {
+            if let Err(why) = prepared(cx, request.now, Budget::of_request(request.wait))? {
                 refuse_restart(cx, request.id, why);
                 return None;
             }
@@ -253,8 +254,12 @@ fn scheduled_restart(cx: &mut Context) -> Option<Option<u64>> {
     let outcome = match (late || restarted, meets) {
         (true, _) => RequestOutcome::Refused("its time has passed".into()),
         (false, false) => RequestOutcome::Refused("restart conditions are not satisfied".into()),
-        (false, true) => prepared(cx, restart.raw.get("now") == Some(&true.into()))?
-            .map_or_else(RequestOutcome::Refused, |()| RequestOutcome::Started),
+        (false, true) => prepared(
+            cx,
+            restart.raw.get("now") == Some(&true.into()),
+            Budget::Unlimited,
+        )?
+        .map_or_else(RequestOutcome::Refused, |()| RequestOutcome::Started),
     };
     let now = outcome == RequestOutcome::Started;
     cx.push(Action::Answer {

@@ -3,12 +3,12 @@
 use super::context::Context;
 use super::hold::{self, Gate};
 use super::lead;
-use super::preparation::{self, PlannedStop};
+use super::preparation::{self, Budget, PlannedStop};
 use super::steps::{release, successor};
 use crate::core::decision::{Action, LogLevel};
 use crate::core::judge::tenure::Lock;
 use crate::core::reason::Reason;
-use crate::core::seen::{Job, Process, SteppingDown, StopMode, StopReason};
+use crate::core::seen::{Job, Process, SteppingDown, StopMode, StopReason, Urgency};
 use crate::dcs::{PlannedChange, Trouble};
 use crate::time::MonoTime;
 use crate::wal::{Lsn, Timeline};
@@ -95,10 +95,18 @@ fn prepare(cx: &mut Context) -> Option<Reason> {
     if (!has_work && !cx.memory.prepares(PlannedChange::Stop)) || !leads {
         return None;
     }
+    if has_lost_its_standbys(cx) && preparation::rewinding(cx).is_none() {
+        return None;
+    }
     let planned = PlannedStop {
         change: PlannedChange::Stop,
         successors: &successors,
         now: false,
+        budget: match cx.seen.requests.urgency {
+            Urgency::Awaited => Budget::Unlimited,
+            Urgency::Unknown => Budget::Signal,
+            Urgency::Now => Budget::Spent,
+        },
     };
     let Gate::Wait(what) = preparation::before(cx, &planned) else {
         return None;
@@ -108,6 +116,19 @@ fn prepare(cx: &mut Context) -> Option<Reason> {
     }
     cx.wake(soft_deadline);
     Some(Reason::ShutdownPreparing { what })
+}
+
+/// Whether no member receives our commits any more, as when all machines shut down. A preparation would then only add
+/// commits that a failover loses.
+fn has_lost_its_standbys(cx: &Context) -> bool {
+    let Some((view, sample)) = cx.view().zip(cx.sample()) else {
+        return false;
+    };
+    let mut receivers = sample
+        .wal_senders
+        .iter()
+        .map(|sender| &sender.application_name);
+    !receivers.any(|receiver| view.members.keys().any(|name| name.same_standby(receiver)))
 }
 
 /// Releases the lock and exits, once PostgreSQL is down.

@@ -30,6 +30,9 @@ pub struct RequestedRestart {
     /// Restart even if the poolers cannot be paused.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub now: bool,
+    /// The caller has no time limit, so the preparation has none.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub wait: bool,
 }
 
 /// A scheduled restart, with its conditions.

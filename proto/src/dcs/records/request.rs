@@ -12,6 +12,9 @@ const OVERRIDE: &str = "old_primary_is_down";
 /// The field of [`FailoverRecord::now`], which Patroni ignores.
 const NOW: &str = "now";
 
+/// The field of [`FailoverRecord::wait`], which Patroni ignores.
+const WAIT: &str = "wait";
+
 /// `/failover`: a switchover when it names a leader, else a failover.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailoverRecord {
@@ -28,6 +31,9 @@ pub struct FailoverRecord {
     /// The switchover proceeds even if the connection poolers cannot be paused.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub now: bool,
+    /// The caller has no time limit, so the preparation has none.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub wait: bool,
     /// The key's revision, for compare-and-set.
     pub modified: Revision,
 }
@@ -49,6 +55,7 @@ impl FailoverRecord {
         let fields = object(value);
         let flag = |key: &str| fields.as_ref().ok()?.get(key)?.as_bool();
         let (old_primary_is_down, now) = (flag(OVERRIDE) == Some(true), flag(NOW) == Some(true));
+        let wait = flag(WAIT) == Some(true);
         let (leader, candidate, scheduled) = match fields {
             Ok(map) => (
                 text(&map, "leader"),
@@ -79,6 +86,7 @@ impl FailoverRecord {
             scheduled_at,
             old_primary_is_down,
             now,
+            wait,
             modified,
         }))
     }
@@ -89,15 +97,16 @@ impl FailoverRecord {
         candidate: Option<&MemberName>,
         scheduled_at: Option<&str>,
     ) -> String {
-        Self::value_with(leader, candidate, scheduled_at, false)
+        Self::value_with(leader, candidate, scheduled_at, false, false)
     }
 
-    /// Like [`Self::value`], with the field [`Self::now`].
+    /// Like [`Self::value`], with the fields [`Self::now`] and [`Self::wait`].
     pub fn value_with(
         leader: Option<&MemberName>,
         candidate: Option<&MemberName>,
         scheduled_at: Option<&str>,
         now: bool,
+        wait: bool,
     ) -> String {
         let mut map = Map::new();
         if let Some(leader) = leader {
@@ -111,6 +120,9 @@ impl FailoverRecord {
         }
         if now {
             map.insert(NOW.into(), json!(true));
+        }
+        if wait && leader.is_some() {
+            map.insert(WAIT.into(), json!(true));
         }
         Value::Object(map).to_string()
     }

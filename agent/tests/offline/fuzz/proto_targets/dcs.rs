@@ -220,6 +220,7 @@ pub fn failover(input: &[u8]) -> Seen {
             Ok(&Some(FailoverRecord {
                 old_primary_is_down: false,
                 now: false,
+                wait: false,
                 ..record.clone()
             }))
         );

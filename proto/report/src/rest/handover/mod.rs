@@ -66,6 +66,8 @@ pub struct HandoverRequest {
     pub old_primary_is_down: bool,
     /// The switchover proceeds even if the connection poolers cannot be paused.
     pub now: bool,
+    /// The caller waits for as long as the request makes progress.
+    pub wait: bool,
 }
 
 impl HandoverRequest {
@@ -122,6 +124,7 @@ impl HandoverRequest {
             scheduled_at,
             old_primary_is_down: kind == HandoverKind::Failover
                 && body.get("old_primary_is_down") == Some(&Value::Bool(true)),
+            wait: body.get("wait") == Some(&Value::Bool(true)),
             now: body.get("now") == Some(&Value::Bool(true)),
         })
     }
@@ -136,6 +139,7 @@ impl HandoverRequest {
             self.candidate.as_ref(),
             self.scheduled_at.as_deref(),
             self.now,
+            self.wait && self.scheduled_at.is_none(),
         )
     }
 

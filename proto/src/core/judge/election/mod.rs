@@ -248,7 +248,7 @@ fn is_final(status: &PeerStatus) -> bool {
 }
 
 /// Whether the member could be promoted. One that could not still votes.
-fn is_candidate(status: &PeerStatus) -> bool {
+pub fn is_candidate(status: &PeerStatus) -> bool {
     !Tags(status.tags.clone()).nofailover() && !status.watchdog_failed && !status.locked_out
 }
 

@@ -5,6 +5,7 @@ use super::{
     is_candidate, led_last, needs_votes, peer_is_better, preference, responded, sync_active,
 };
 use super::{is_final, quorum, was_last_primary};
+use crate::config::Tags;
 use crate::core::judge::failsafe;
 use crate::core::seen::PeerStatus;
 use crate::dcs::PgState;
@@ -134,6 +135,7 @@ impl Tally {
         let replays = self.replays.filter(|_| proof == Proof::Asynchronous);
         let replays = replays.map(|peer| Verdict::PeerReplays { peer, enough: true });
         let verdict = recovering_leader(race)
+            .or_else(|| stopped_leader(race))
             .filter(|_| proof == Proof::Asynchronous)
             .or(outranked)
             .or(replays)
@@ -202,6 +204,30 @@ fn recovering_leader(race: &Race<'_>) -> Option<Verdict> {
             .is_some_and(|trouble| trouble.is_outage())
         && race.config.standby_cluster.is_none();
     (applies && recovers).then(|| Verdict::LeaderRecovers {
+        peer: record.owner.clone(),
+    })
+}
+
+/// The size of a shutdown checkpoint in the WAL, with a page header. So few bytes have no room for a commit as well.
+const CHECKPOINT_BYTES: u64 = 144;
+
+/// The verdict if the last leader has shut down cleanly after we had stopped streaming, and is not back yet. Its machine
+/// is probably booting, too. The worst case: it is gone, and the failover takes `ttl` longer.
+fn stopped_leader(race: &Race<'_>) -> Option<Verdict> {
+    let record = &race.view.record.as_ref()?.record;
+    let (timeline, end) = record.final_position?;
+    let status = responded(race.answers.get(&record.owner));
+    let member = race.view.member(&record.owner);
+    let is_tagged = member.is_some_and(|member| Tags(member.tags.clone()).nofailover());
+    let lacks_commits =
+        race.timeline <= Some(timeline) && end.bytes_ahead_of(race.position) > CHECKPOINT_BYTES;
+    let applies = record.state == RecordState::Released
+        && record.owner != *race.me
+        && race.view.failover.is_none()
+        && race.view.highest_timeline() <= Some(timeline)
+        && !is_tagged
+        && lacks_commits;
+    (applies && !status.is_some_and(is_final)).then(|| Verdict::LeaderHasMore {
         peer: record.owner.clone(),
     })
 }

@@ -97,6 +97,11 @@ pub enum Verdict {
         /// The name of the last leader.
         peer: MemberName,
     },
+    /// The last leader has shut down with asynchronous commits that we may lack. We wait for `ttl`.
+    LeaderHasMore {
+        /// The name of the last leader.
+        peer: MemberName,
+    },
     /// The member's WAL goes beyond a switch point in `/history`, so it lacks every commit since that failover.
     Diverged,
     /// A peer was restarted and replays its own WAL: its final position is not known yet.
@@ -169,6 +174,10 @@ impl std::fmt::Display for Verdict {
             Self::LeaderRecovers { peer } => write!(
                 f,
                 "the last leader, {peer}, is recovering and may have more commits"
+            ),
+            Self::LeaderHasMore { peer } => write!(
+                f,
+                "the last leader, {peer}, has shut down with more WAL: waiting up to ttl for its return"
             ),
             Self::Diverged => f.write_str("my WAL has diverged from that of the last leader"),
             Self::PeerReplays { peer, .. } => write!(

@@ -12,7 +12,7 @@ use self::causes::Cause;
 use super::context::Context;
 use super::handover;
 use super::steps::successor::{self, Takeover};
-use super::steps::{peers, release, stop};
+use super::steps::{heirs, peers, release, stop};
 use crate::core::judge::transactions;
 use crate::core::reason::Reason;
 use crate::core::seen::{SteppingDown, Task};
@@ -96,7 +96,7 @@ fn leave(cx: &mut Context, cause: Cause, since: MonoTime, candidate: MemberName)
             cx.memory
                 .candidacy
                 .abstain(now + cx.settings.cluster.timing.ttl());
-            down = down.aborting(stuck::unpromoted(cx));
+            down = down.aborting(heirs::unpromoted(cx));
             Reason::PromotionStuck {
                 stood: lasted,
                 candidate,

@@ -1,13 +1,15 @@
 //! Finds the successor of a leader whose promotion is stuck.
 
 use crate::core::decision::LogLevel;
-use crate::core::judge::lag;
+use crate::core::judge::election;
 use crate::core::rules::context::Context;
 use crate::core::rules::handover;
+use crate::core::rules::steps::heirs::unpromoted;
 use crate::core::rules::steps::{peers, successor};
+use crate::core::seen::PeerStatus;
 use crate::ids::MemberName;
 use crate::time::MonoTime;
-use crate::wal::{Lsn, Timeline};
+use crate::wal::Lsn;
 use std::time::Duration;
 
 /// A failover request aborts a promotion only after it has made no progress for this long.
@@ -19,12 +21,22 @@ const PROMOTION_GRACE: Duration = Duration::from_secs(2);
 pub fn successor_or_heir(cx: &Context, round: &peers::Round) -> Option<MemberName> {
     let synchronous = cx.settings.cluster.is_synchronous();
     let end = unpromoted(cx).filter(|_| synchronous);
-    successor::best(cx, round).or_else(|| successor::heirs(cx, round, end?).into_iter().next())
+    successor::best(cx, round)
+        .or_else(|| successor::heirs(cx, round, end?).into_iter().next())
+        .or_else(|| passed_over(cx, round))
 }
 
-pub fn unpromoted(cx: &Context) -> Option<(Timeline, Lsn)> {
-    let sample = cx.sample().filter(|sample| sample.in_recovery)?;
-    Some((sample.timeline?, lag::position(sample)))
+/// A running standby that could have taken the lock instead of us, without votes.
+fn passed_over(cx: &Context, round: &peers::Round) -> Option<MemberName> {
+    let view = cx.view()?;
+    // In quorum mode, `/sync` still names the last leader.
+    let needs_no_votes = election::quorum(view, &cx.settings.cluster) == 0;
+    let last_leader = view.sync.leader.as_ref().filter(|_| needs_no_votes);
+    let mut names = cx.memory.candidacy.passed_over().iter().chain(last_leader);
+    let may_lead = |status: &PeerStatus| !status.agent_only && election::is_candidate(status);
+    names
+        .find(|name| round.status(name).is_some_and(may_lead))
+        .cloned()
 }
 
 /// The candidate of a failover request, if it can lead and our promotion has stalled since `moved_at`. The request

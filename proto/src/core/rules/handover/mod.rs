@@ -21,7 +21,7 @@ pub use kill::{after_kill, is_ordered as kills};
 use self::admission::{Admit, admissible, is_planned};
 use super::context::Context;
 use super::hold::Gate;
-use super::preparation::{self, PlannedStop};
+use super::preparation::{self, Budget, PlannedStop};
 use super::steps::{peers, release, successor};
 use crate::core::decision::{Action, LogLevel};
 use crate::core::judge::election;
@@ -301,6 +301,7 @@ fn prepare_and_stop(cx: &mut Context, record: &FailoverRecord, candidate: &Membe
         change: PlannedChange::Switchover,
         successors: std::slice::from_ref(candidate),
         now: record.now,
+        budget: Budget::of_request(record.wait),
     };
     match preparation::before(cx, &planned) {
         Gate::Open => stop(cx, record, candidate),

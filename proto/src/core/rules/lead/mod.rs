@@ -23,7 +23,12 @@ pub fn decide(cx: &mut Context, tenure: Tenure) -> Reason {
     let Some(sample) = cx.sample() else {
         // A handover must be possible even if the agent cannot log in to PostgreSQL.
         let asked = handover::decide(cx);
-        return asked.unwrap_or_else(|| leading(cx, tenure));
+        return asked.unwrap_or_else(|| match cx.memory.promotion {
+            Some(_) => Reason::PreparePromotion {
+                what: "a response from PostgreSQL".into(),
+            },
+            None => leading(cx, tenure),
+        });
     };
     if cx.settings.cluster.standby_cluster.is_some() {
         return standby_cluster::decide(cx, sample);

@@ -18,7 +18,12 @@ const STAGNANT: f64 = 0.8;
 
 /// Orders the next checkpoint, and returns whether no more are needed. While other members are `awaited`, only the
 /// first one runs, because each checkpoint causes full-page writes that they would have to replay.
-pub fn suffice(cx: &mut Context, rounds: &mut Checkpoints, awaited: bool, once: bool) -> bool {
+pub fn suffice(
+    cx: &mut Context,
+    rounds: &mut Checkpoints,
+    awaited: bool,
+    may_repeat: impl Fn(&Checkpoints) -> bool,
+) -> bool {
     if cx.seen.in_flight.contains(&Task::Checkpoint) {
         return false;
     }
@@ -29,8 +34,8 @@ pub fn suffice(cx: &mut Context, rounds: &mut Checkpoints, awaited: bool, once: 
             // The shutdown works without a session.
             None => rounds.suffice = true,
         }
-        rounds.suffice |= once;
     }
+    rounds.suffice |= rounds.count > 0 && !may_repeat(rounds);
     if awaited && rounds.count > 0 {
         (rounds.last, rounds.suffice) = (None, false);
     } else if !rounds.suffice && cx.may(Task::Checkpoint) {
@@ -42,6 +47,7 @@ pub fn suffice(cx: &mut Context, rounds: &mut Checkpoints, awaited: bool, once: 
 }
 
 fn note(cx: &mut Context, rounds: &mut Checkpoints, took: Duration) {
+    rounds.first.get_or_insert(took);
     let share = rounds
         .last
         .replace(took)

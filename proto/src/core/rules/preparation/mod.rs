@@ -8,14 +8,17 @@
 //!
 //! No guarantee depends on a preparation, and no job runs during it, so the rules for a failed primary stay in force.
 
+mod budget;
 mod checkpoints;
 mod successors;
+
+pub use budget::Budget;
 
 use super::context::Context;
 use super::hold::{self, Gate};
 use super::steps::{peers, successor};
 use crate::core::decision::LogLevel;
-use crate::core::seen::{Preparation, Sql, Task, Urgency};
+use crate::core::seen::{Checkpoints, Preparation, Sql, Task};
 use crate::dcs::{PlannedChange, Trouble};
 use crate::ids::MemberName;
 use crate::time::human;
@@ -24,11 +27,6 @@ use std::time::Duration;
 /// A preparation ends when no rule has asked for it for this long. It survives a short outage of etcd.
 const LAPSE: Duration = Duration::from_secs(5);
 
-/// A shutdown that may be killed waits only this long for the successors; Docker kills a container after 10 s. With
-/// asynchronous commits the checkpoints end then, too: a stopping primary has sent its commits to the standbys, and a
-/// working one has not.
-const UNAWAITED_LIMIT: Duration = Duration::from_secs(5);
-
 /// A stop that a rule wants to begin.
 pub struct PlannedStop<'s> {
     pub change: PlannedChange,
@@ -36,6 +34,7 @@ pub struct PlannedStop<'s> {
     pub successors: &'s [MemberName],
     /// The operator's `--now`: only one checkpoint, and a failure to pause the poolers is no reason to refuse.
     pub now: bool,
+    pub budget: Budget,
 }
 
 /// Takes the next step, and returns whether the stop may begin. The caller must ask again in every decision.
@@ -66,7 +65,7 @@ pub fn before(cx: &mut Context, stop: &PlannedStop) -> Gate {
         ))
     });
     preparation.wanted_at = cx.seen.now;
-    let gate = match advance(cx, &mut preparation, stop.now) {
+    let gate = match advance(cx, &mut preparation, stop) {
         true => hold::before(
             cx,
             stop.change,
@@ -123,22 +122,21 @@ fn serves_clients(cx: &Context) -> bool {
 }
 
 /// Returns whether only the poolers are left.
-fn advance(cx: &mut Context, preparation: &mut Preparation, once: bool) -> bool {
+fn advance(cx: &mut Context, preparation: &mut Preparation, stop: &PlannedStop) -> bool {
     cx.wake_in(peers::FIRST_RESULTS);
     if preparation.ready_at.is_none() {
-        let stops = preparation.change == PlannedChange::Stop;
-        let urgency = cx.seen.requests.urgency;
-        let is_late = stops
-            && urgency == Urgency::Unknown
-            && cx.seen.now.since(preparation.since) >= UNAWAITED_LIMIT;
-        let skips = (stops && urgency == Urgency::Now) || (is_late && cx.is_asynchronous());
-        if !skips {
-            let may_wait = !once && !is_late;
-            let has_time = cx.seen.now.since(preparation.since) < successor::CATCH_UP_MAX;
-            preparation.rewinding = rewinding(cx).filter(|_| may_wait && has_time);
+        let elapsed = cx.seen.now.since(preparation.since);
+        let budget = stop.budget.after(elapsed, &preparation.checkpoints);
+        if budget != Budget::Spent && !has_lost_its_candidate(cx, stop) {
+            let may_wait = !stop.now && budget.allows_wait(elapsed);
+            let may_repeat =
+                |rounds: &Checkpoints| !stop.now && budget.allows_checkpoint(elapsed, rounds);
+            let has_time = elapsed < successor::CATCH_UP_MAX;
+            // A lost copy of the data weighs more than a request's time limit.
+            preparation.rewinding = rewinding(cx).filter(|_| !stop.now && has_time);
             let awaited = (may_wait && !successors::are_ready(cx, preparation))
                 || preparation.rewinding.is_some();
-            if !checkpoints::suffice(cx, &mut preparation.checkpoints, awaited, once) {
+            if !checkpoints::suffice(cx, &mut preparation.checkpoints, awaited, may_repeat) {
                 return false;
             }
         }
@@ -154,6 +152,12 @@ fn advance(cx: &mut Context, preparation: &mut Preparation, once: bool) -> bool 
         ) && ready_at < cx.seen.now
             && !cx.seen.in_flight.contains(&Task::Sync)
             && !cx.seen.in_flight.contains(&Task::Failover))
+}
+
+/// Whether the candidate of a switchover has left the cluster, so that the request will be refused.
+fn has_lost_its_candidate(cx: &Context, stop: &PlannedStop) -> bool {
+    stop.change == PlannedChange::Switchover
+        && stop.successors.iter().all(|name| cx.member(name).is_none())
 }
 
 /// A member that would need a new clone if our stop interrupted its `pg_rewind`. The worst case: the rewind hangs, and

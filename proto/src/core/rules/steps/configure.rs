@@ -3,9 +3,10 @@
 pub use crate::core::judge::wanted::Role;
 
 use crate::core::decision::{Action, WantedConf};
+use crate::core::judge::tenure::Lock;
 use crate::core::judge::{sync, transactions};
 use crate::core::rules::context::Context;
-use crate::core::seen::{SqlSample, Task};
+use crate::core::seen::{Sql, SqlSample, Task};
 
 /// Orders a configuration change unless the configuration for `role` is known to be in force. Returns whether it is.
 pub fn as_role(cx: &mut Context, role: Role<'_>) -> bool {
@@ -13,8 +14,9 @@ pub fn as_role(cx: &mut Context, role: Role<'_>) -> bool {
     // A standby's names are in a separate file, which may have been removed.
     let has_none =
         |sample: &SqlSample| sample.in_recovery && sample.synchronous_standby_names.is_empty();
-    let lost =
-        !wanted.as_primary && wanted.sync_names().is_some() && cx.sample().is_some_and(has_none);
+    let lost = !wanted.as_primary
+        && wanted.sync_names().is_some_and(|names| !names.is_empty())
+        && cx.sample().is_some_and(has_none);
     let in_force = !lost
         && !super::archive::must_change(cx)
         && cx
@@ -27,6 +29,28 @@ pub fn as_role(cx: &mut Context, role: Role<'_>) -> bool {
         cx.push(Action::Configure(wanted));
     }
     in_force
+}
+
+/// Applies changed settings to a standby whose other rules cannot, because they lack a session or a leader. The change may
+/// be the repair of just that.
+pub fn changed_settings(cx: &mut Context) {
+    let Some(conf) = &cx.seen.postgres.conf else {
+        return;
+    };
+    let is_silent = cx.seen.postgres.sql == Sql::Silent;
+    // A job writes the files itself, and so does the promotion after a claim.
+    let takes_over =
+        |action: &Action| matches!(action, Action::Start(_)) || action.task() == Some(Task::Lock);
+    if conf.generation == cx.settings.conf_generation || cx.actions.iter().any(takes_over) {
+        return;
+    }
+    if cx.seen.postgres.signal_file && !cx.may_write() {
+        let has_no_leader = cx.lock == Lock::Free && !cx.seen.in_flight.contains(&Task::Lock);
+        let is_stuck = |sample: &SqlSample| sample.locked_out || has_no_leader;
+        if is_silent || cx.sample().is_some_and(is_stuck) {
+            as_role(cx, Role::Standby);
+        }
+    }
 }
 
 /// Whether a primary that is launched now has names that cover `/sync`. If not, they are ordered.

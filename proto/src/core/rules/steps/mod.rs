@@ -9,6 +9,7 @@ pub mod configure;
 pub mod doubt;
 pub mod expiry;
 pub mod fence;
+pub mod heirs;
 pub mod older_data;
 pub mod outdated;
 pub mod peers;

@@ -1,12 +1,11 @@
 //! Giving leadership up.
 
-use super::{older_data, outdated, peers, stop, successor};
+use super::{heirs, older_data, outdated, stop};
 use crate::core::judge::tenure::Lock;
 use crate::core::judge::transactions;
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
-use crate::core::seen::RESPONSE_LIMIT;
-use crate::core::seen::{ControlState, Process, SteppingDown, StopMode, StopReason, Task};
+use crate::core::seen::{Process, SteppingDown, StopMode, StopReason, Task};
 use crate::dcs::{Key, Op, PgRole, RecordState, SyncRecord};
 use crate::wal::{Lsn, Timeline};
 use std::time::Duration;
@@ -77,35 +76,6 @@ pub fn step_down(cx: &mut Context) -> Reason {
     Reason::Releasing
 }
 
-/// The members with all our WAL, which `/sync` must list after an abandoned promotion so that one
-/// of them can lead (guarantee S3). Applies only if PostgreSQL never left recovery, and so wrote
-/// nothing.
-fn heirs(cx: &Context) -> Vec<String> {
-    let control = cx.seen.postgres.control.as_ref();
-    let recovered = control.is_none_or(|control| {
-        !matches!(
-            control.state,
-            ControlState::InArchiveRecovery | ControlState::ShutDownInRecovery
-        )
-    });
-    let active =
-        cx.settings.cluster.is_synchronous() && cx.view().is_some_and(|view| view.sync.is_active());
-    let gone = cx.seen.postgres.process == Process::Gone;
-    match cx
-        .memory
-        .stepping_down
-        .and_then(|down| Some((down.unpromoted()?, down.since())))
-    {
-        Some((end, since)) if active && gone && !recovered => {
-            // These are the responses on which the decision to step down was based.
-            let round = peers::received(cx, since - (peers::FRESH + RESPONSE_LIMIT));
-            let heirs = successor::heirs(cx, &round, end).into_iter();
-            heirs.map(|name| name.as_str().to_owned()).collect()
-        }
-        _ => Vec::new(),
-    }
-}
-
 /// Releases a `/record` that is left from before this machine was reverted. Otherwise the member would seem to lead
 /// until its keys expire, and could not be named in a failover. The local PostgreSQL must be unable to write.
 pub fn leftover(cx: &mut Context) {
@@ -132,7 +102,7 @@ pub fn order(cx: &mut Context, shutdown: Option<(Timeline, Lsn)>) {
         let mut current = view.clone();
         current.status.confirmed = older_data::to_publish(cx);
         let mut txn = transactions::release(&current, cx.settings, shutdown);
-        let heirs = heirs(cx);
+        let heirs = heirs::at_release(cx, view);
         if !heirs.is_empty() {
             let value = SyncRecord::value(&cx.settings.me, &heirs, 0);
             txn.when.push(transactions::sync_as_read(&view.sync));

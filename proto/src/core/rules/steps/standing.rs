@@ -42,6 +42,10 @@ fn settled(cx: &Context) -> PgState {
         (Process::Alive { .. }, Sql::Sample(_) | Sql::Silent) => PgState::Running,
         (Process::Alive { .. }, _) => PgState::Starting,
         (Process::Orphans, _) => PgState::Crashed,
+        // The agent has just started, and PostgreSQL may well be running.
+        (Process::Unknown, _) if cx.seen.postgres.sql_at == MonoTime::default() => {
+            PgState::Starting
+        }
         // During a pause, PostgreSQL may have been stopped deliberately.
         (Process::Gone | Process::Unknown, _) if cx.memory.server.was_running() && !cx.paused() => {
             PgState::Crashed

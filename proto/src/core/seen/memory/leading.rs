@@ -144,6 +144,12 @@ impl SteppingDown {
         }
     }
 
+    /// The same, with a standby at this position that keeps running.
+    #[must_use]
+    pub fn without_promotion(self, unpromoted: Option<(Timeline, Lsn)>) -> Self {
+        Self { unpromoted, ..self }
+    }
+
     /// The same, with or without an election instead of the requested candidate.
     #[must_use]
     pub fn with_election(self, election: bool) -> Self {

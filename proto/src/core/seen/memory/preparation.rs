@@ -43,6 +43,9 @@ pub struct Checkpoints {
     pub running_since: Option<MonoTime>,
     /// The duration of the last one, if the next one follows it directly.
     pub last: Option<Duration>,
+    /// The duration of the first one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first: Option<Duration>,
     /// The predicted duration of the shutdown checkpoint.
     pub predicted: Option<Duration>,
     /// Another checkpoint would gain too little.

@@ -1,5 +1,6 @@
 //! Becoming the primary.
 
+use crate::ids::MemberName;
 use crate::time::MonoTime;
 use crate::wal::Lsn;
 use serde::{Deserialize, Serialize};
@@ -41,7 +42,7 @@ impl Promotion {
 }
 
 /// Failed promotions, which keep this member out of elections for a time.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Candidacy {
     failed_promotions: u32,
@@ -51,6 +52,8 @@ pub struct Candidacy {
     unlisted: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     listed_at: Option<MonoTime>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    passed_over: Vec<MemberName>,
 }
 
 impl Candidacy {
@@ -77,8 +80,19 @@ impl Candidacy {
         self.not_before
     }
 
+    /// The members that had every commit when we took the lock, as long as we cannot have been promoted.
+    pub fn passed_over(&self) -> &[MemberName] {
+        &self.passed_over
+    }
+
+    /// Sets [`Self::passed_over`].
+    pub fn pass_over(&mut self, names: Vec<MemberName>) {
+        self.passed_over = names;
+    }
+
     /// Counts a promotion that has ended.
     pub fn promotion_ended(&mut self, succeeded: bool) {
+        self.passed_over.clear();
         self.failed_promotions = if succeeded {
             0
         } else {

@@ -60,6 +60,7 @@ fn switchover(leader: &str, candidate: Option<&str>) -> FailoverRecord {
     FailoverRecord {
         old_primary_is_down: false,
         now: false,
+        wait: false,
         leader: Some(leader.into()),
         candidate: candidate.map(Into::into),
         scheduled_at: None,
@@ -350,6 +351,7 @@ fn a_future_switchover_prefers_its_candidate_as_long_as_it_answers() {
             s.view.failover = Some(FailoverRecord {
                 old_primary_is_down: false,
                 now: false,
+                wait: false,
                 leader: Some("A".into()),
                 candidate: Some("C".into()),
                 scheduled_at: Some(Schedule {
@@ -413,6 +415,7 @@ fn a_switchover_needs_a_synchronous_member() {
             s.view.failover = Some(FailoverRecord {
                 old_primary_is_down: false,
                 now: false,
+                wait: false,
                 leader: Some("A".into()),
                 candidate: Some("C".into()),
                 scheduled_at: None,

@@ -6,13 +6,13 @@ use crate::core::judge::tenure::{Lock, Tenure};
 use crate::core::judge::{history, lag, sync, transactions};
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
-use crate::core::rules::steps::{configure, fence, peers, release, upstream};
+use crate::core::rules::steps::{configure, fence, heirs, peers, release, upstream};
 use crate::core::seen::{
-    Candidacy, CommitWait, Job, Process, Promotion, RunningJob, Task, TaskResult,
+    Candidacy, CommitWait, Job, Process, Promotion, RunningJob, Sql, SteppingDown, Task, TaskResult,
 };
 
-use crate::dcs::{ClusterView, Txn};
-use crate::wal::Timeline;
+use crate::dcs::{ClusterView, PgRole, Txn};
+use crate::wal::{Lsn, Timeline};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -40,19 +40,19 @@ pub fn watch(cx: &mut Context) {
         cx.memory.server.promotion_over();
     }
     let leads = matches!(cx.lock, Lock::Mine(_)) && cx.settings.cluster.standby_cluster.is_none();
-    let Some(sample) = cx
-        .sample()
-        .filter(|s| leads && s.in_recovery && !cx.paused())
-    else {
+    if !leads || cx.paused() || !is_outstanding(cx) {
         cx.memory.promotion = None;
         return;
-    };
+    }
     let script = cx
         .seen
         .job
         .as_ref()
         .is_some_and(|job| promoting(job) && !told(job));
-    let (now, replayed) = (cx.seen.now, sample.replay_lsn);
+    let (now, replayed) = (
+        cx.seen.now,
+        cx.sample().map_or(Lsn::NONE, |sample| sample.replay_lsn),
+    );
     let promotion = cx
         .memory
         .promotion
@@ -60,12 +60,45 @@ pub fn watch(cx: &mut Context) {
     promotion.observe(now, replayed, script);
 }
 
+/// Whether PostgreSQL runs as a standby. If it does not respond, its signal file shows that.
+fn is_outstanding(cx: &Context) -> bool {
+    let postgres = &cx.seen.postgres;
+    match cx.sample() {
+        Some(sample) => sample.in_recovery,
+        None => {
+            let is_standby = postgres.signal_file && cx.memory.role != Some(PgRole::Primary);
+            cx.alive() && postgres.sql == Sql::Silent && is_standby
+        }
+    }
+}
+
+/// Releases the lock instead of promoting. In mode `on` we have narrowed `/sync`, so we first ask who has all our WAL.
+fn decline(cx: &mut Context, reason: Reason) -> Reason {
+    let mut down = SteppingDown::at(cx.seen.now);
+    let is_complete = cx.sample().is_some_and(|sample| !sample.lower_bound);
+    if cx.settings.cluster.synchronous_mode == SyncMode::On && is_complete {
+        let since = cx
+            .memory
+            .promotion
+            .as_ref()
+            .map(Promotion::since)
+            .unwrap_or_default();
+        let round = peers::recent(cx, &peers::present(cx), since, peers::FRESH);
+        if round.is_none() || cx.seen.postgres.sql_at < since {
+            cx.probe(Duration::from_millis(20));
+            return Reason::AskPeers;
+        }
+        down = down.without_promotion(heirs::unpromoted(cx));
+    }
+    release::begin_with(cx, down, reason)
+}
+
 pub fn promote(cx: &mut Context, tenure: Tenure) -> Reason {
     if cx.seen.watchdog_failed {
-        return release::begin(cx, None, Reason::ReleasedForWatchdog);
+        return decline(cx, Reason::ReleasedForWatchdog);
     }
     if !cx.seen.guardian.fit {
-        return release::begin(cx, None, Reason::GuardianLost);
+        return decline(cx, Reason::GuardianLost);
     }
     if cx
         .memory
@@ -74,15 +107,19 @@ pub fn promote(cx: &mut Context, tenure: Tenure) -> Reason {
         .is_some_and(|at| cx.seen.now < at)
     {
         let why = "see the line above".to_owned();
-        return release::begin(cx, None, Reason::ReleasedForPrePromote { why });
+        return decline(cx, Reason::ReleasedForPrePromote { why });
     }
     if cx.memory.candidacy.failed_promotions() >= PROMOTIONS_BEFORE_STEPPING_ASIDE {
+        let reason = decline(cx, Reason::ReleasedForStart);
+        if cx.memory.stepping_down.is_none() {
+            return reason;
+        }
         // Let other members try, instead of taking the lock back at once and failing again
         // (guarantee L10).
         cx.memory.candidacy = Candidacy::default();
         cx.memory.candidacy.abstain(cx.seen.now + STEP_ASIDE);
         cx.memory.starts.count_anew();
-        return release::begin(cx, None, Reason::ReleasedForStart);
+        return reason;
     }
     if cx.too_early() {
         return Reason::PromotionPending;

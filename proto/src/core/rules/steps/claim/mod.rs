@@ -8,7 +8,7 @@ pub use bars::{granted_until, not_allowed, note_listing};
 pub use evidence::{Complete, Excluded};
 
 use self::evidence::Exclusion;
-use super::{epochs, fence, older_data, outdated};
+use super::{epochs, fence, heirs, older_data, outdated};
 use crate::config::SyncMode;
 use crate::core::decision::LogLevel;
 use crate::core::judge::election::Proof;
@@ -103,6 +103,7 @@ impl Admitted {
         if let Some(txn) = txn
             && cx.write(Task::Lock, txn)
         {
+            heirs::note_claim(cx, view);
             if let Some(point) = gives_up {
                 let text = format!(
                     "taking over as requested, although commits were confirmed up to {point}: those that this member lacks are lost"

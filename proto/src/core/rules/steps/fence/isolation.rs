@@ -5,13 +5,14 @@
 //! The worst case: the standbys lack etcd as well, and the primary stops although its lease would have lasted until
 //! the network is back. It could acknowledge no synchronous commit meanwhile.
 
+use crate::core::decision::LogLevel;
 use crate::core::judge::cut_offs;
 use crate::core::judge::standby_names::parse_names;
 use crate::core::judge::tenure::Tenure;
 use crate::core::rules::context::Context;
 use crate::core::rules::steps::peers::{self, Whom};
 use crate::core::seen::{HeldRecord, Host, PeerAnswer, Task, TaskResult};
-use crate::dcs::ClusterView;
+use crate::dcs::{ClusterView, MemberRecord};
 use crate::ids::{Epoch, MemberName, Revision};
 use crate::time::MonoTime;
 use std::ops::RangeInclusive;
@@ -58,6 +59,10 @@ pub(super) fn may_be_replaced(cx: &mut Context, tenure: &Tenure) -> bool {
         Duration::ZERO
     };
     cx.unchallenged_until = Some(contact + limit - unnoticed);
+    if is_shut_out(cx, view, at_the_latest) {
+        cx.unchallenged_until = Some(now);
+        return true;
+    }
     if now < contact + limit / 2 {
         cx.wake(contact + limit / 2);
         return false;
@@ -78,6 +83,47 @@ pub(super) fn may_be_replaced(cx: &mut Context, tenure: &Tenure) -> bool {
         return false;
     }
     peers::once(cx, &voters, due).is_some() && !cx.memory.stalls.has_just_ended(now)
+}
+
+/// A standby takes a refused connection and the end of its stream for the leader's death, and does not wait. A firewall
+/// that rejects shows us the same, so without etcd or grants we must not wait either. The worst case: etcd fails just
+/// when the processes of the synchronous standbys die, and the primary stops although etcd returns within its lease.
+fn is_shut_out(cx: &mut Context, view: &ClusterView, extended: MonoTime) -> bool {
+    let now = cx.seen.now;
+    if cx.seen.dcs.confirmed || cx.memory.leading.failsafe_until() > Some(now) {
+        return false;
+    }
+    let Some(sample) = cx.sample() else {
+        return false;
+    };
+    cx.probe(peers::FIRST_RESULTS);
+    let (mut gone, needed) = voters(cx, view);
+    gone.retain(|name| {
+        let mut senders = sample.wal_senders.iter();
+        view.member(name).is_some_and(MemberRecord::is_running)
+            && !senders.any(|sender| name.same_standby(&sender.application_name))
+    });
+    if gone.len() < needed.max(1) {
+        return false;
+    }
+    let due = extended + cx.settings.cluster.native.patience.duration() / 2;
+    if now < due || cx.memory.stalls.has_just_ended(now) {
+        cx.wake(due.max(now + peers::FIRST_RESULTS));
+        return false;
+    }
+    peers::once(cx, &gone, due);
+    let answers = gone
+        .iter()
+        .filter_map(|name| peers::received_from(cx, name, due));
+    let is_refused = answers
+        .filter(|answer| answer.host == Host::Refuses)
+        .count()
+        >= needed;
+    if is_refused && cx.seen.job.is_none() {
+        let text = "etcd is unreachable, and the synchronous standbys refuse connections: they may be taking over";
+        cx.log(LogLevel::Warning, text);
+    }
+    is_refused
 }
 
 /// The period in which the lease was last extended, and the length by which the standbys wait.

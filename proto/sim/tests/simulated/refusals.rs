@@ -1,0 +1,59 @@
+//! Refusals that last for minutes. All times are simulated.
+
+use super::fixed::with_seeds;
+use sim::clock::SEC;
+use sim::faults::Kind::{self, *};
+use sim::run::presets::USUAL;
+use sim::run::{Plan, Shape};
+
+/// In milliseconds.
+const LONG: u64 = 200_000;
+
+fn plan(nodes: usize, sync: &'static str, faults: &[(Kind, usize, u64, u64)]) -> Plan {
+    println!("{nodes} members, {sync}: {faults:?}");
+    Plan::written(Shape::of(&USUAL, nodes, sync), faults)
+}
+
+#[test]
+fn a_refused_switchover_leaves_a_leader() {
+    for sync in ["off", "on", "quorum"] {
+        for nodes in [2, 3] {
+            let mut faults = vec![(Switchover, 0, 1_000, 1)];
+            faults.extend((1..nodes).map(|standby| (PromotionRefused, standby, 0, LONG)));
+            with_seeds(5, plan(nodes, sync, &faults), |run| run.pause < 20 * SEC);
+        }
+    }
+}
+
+#[test]
+fn a_standby_with_all_wal_replaces_one_that_refuses() {
+    for standby in [1, 2] {
+        let faults = [
+            (PromotionRefused, standby, 0, LONG),
+            (Shutdown, 0, 1_000, LONG),
+        ];
+        with_seeds(5, plan(3, "on", &faults), |run| run.pause < 20 * SEC);
+    }
+}
+
+/// Its broken files keep the candidate from being promoted before its logins fail.
+#[test]
+fn a_leader_that_cannot_log_in_to_its_standby_gives_way() {
+    for sync in ["on", "quorum"] {
+        let faults = [
+            (FilesBroken, 1, 0, 6_000),
+            (Switchover, 0, 1_000, 1),
+            (LoginsRefused, 1, 5_000, LONG),
+        ];
+        with_seeds(5, plan(2, sync, &faults), |run| run.pause < 90 * SEC);
+    }
+}
+
+#[test]
+fn a_busy_checkpointer_of_the_candidate_delays_no_commit() {
+    for (nodes, sync) in [(2, "off"), (2, "on"), (3, "on"), (3, "quorum")] {
+        let mut faults = vec![(PowerLoss, 0, 1_000, LONG)];
+        faults.extend((1..nodes).map(|standby| (SlowReload, standby, 0, LONG)));
+        with_seeds(3, plan(nodes, sync, &faults), |run| run.pause < 15 * SEC);
+    }
+}
