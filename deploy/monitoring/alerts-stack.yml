@@ -35,10 +35,10 @@ groups:
     annotations:
       summary: "{{ $labels.server }} has {{ $value | humanizePercentage }} of its connections in use"
   - alert: ConnectionsRefused
-    expr: sum by (proxy) (increase(haproxy_frontend_denied_connections_total[5m])) > 50
+    expr: sum by (proxy) (increase(haproxy_frontend_denied_connections_total[5m])) > 0
     labels: {severity: warning}
     annotations:
-      summary: "{{ $labels.proxy }} refuses connections: too many, too fast, or without TLS"
+      summary: "{{ $labels.proxy }} refuses connections: one address opens too many, or too fast"
 - name: gardenos-etcd
   rules:
   - alert: EtcdMemberDown

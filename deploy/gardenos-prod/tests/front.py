@@ -7,7 +7,9 @@ STACK is a configured directory of the stack with the profile tls and a certific
 """
 
 import pathlib
+import socket
 import ssl
+import struct
 import sys
 import urllib.parse
 
@@ -19,7 +21,19 @@ authority = stack / "certs/clients/ca.crt"
 anon = read_settings(stack / ".env.production")["ANON_KEY"]
 
 
+def upload_window(port: int) -> int:
+    """Returns how much a browser may send per round trip: SETTINGS_INITIAL_WINDOW_SIZE of RFC 9113."""
+    context = ssl.create_default_context(cafile=authority)
+    context.set_alpn_protocols(["h2"])
+    with context.wrap_socket(socket.create_connection(("127.0.0.1", port), 30), server_hostname=name) as connection:
+        connection.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes.fromhex("000000 04 00 00000000"))
+        frames = connection.makefile("rb")
+        return dict(struct.iter_unpack("!HI", frames.read(int.from_bytes(frames.read(9)[:3], "big")))).get(4, 65535)
+
+
 def problems(plain, tls):
+    if (window := upload_window(tls)) < 2**20:
+        yield f"an upload over HTTP/2 sends only {window} bytes per round trip"
     status, headers, _ = ask(plain, "GET", "/auth/v1/verify?token=x")
     if (status, headers.get("location")) != (308, f"{address}/auth/v1/verify?token=x"):
         yield f"plain HTTP leads to {headers.get('location')}"

@@ -10,8 +10,9 @@ that the gateway serves exactly these.
 import base64
 import sys
 import urllib.parse
+from collections.abc import Iterator
 
-from loopback import ask, haproxy, read_settings
+from loopback import ask, haproxy, read_settings, rejected_addresses
 
 settings = read_settings(sys.argv[2])
 anon, service = settings["ANON_KEY"], settings["SERVICE_ROLE_KEY"]
@@ -143,6 +144,12 @@ def check_files(port):
             yield f"{kind}: a browser may guess another type"
 
 
+def check_uploads(port: int) -> Iterator[str]:
+    """Storage refuses an upload before it has read the body. If it then closes the connection, the response is lost."""
+    if ask(port, "POST", "/storage/v1/object/a/b")[2]["headers"].get("connection") == "close":
+        yield "Storage is asked to close the connection after its response"
+
+
 def check_limit(port):
     """Behind a TLS proxy, all clients share its address. One busy client must not block the others."""
     busy, other = {"X-Forwarded-For": "198.51.100.1"}, {"X-Forwarded-For": "198.51.100.2"}
@@ -152,6 +159,8 @@ def check_limit(port):
     statuses = {ask(port, "GET", "/auth/v1/settings", busy)[0] for _ in range(1100)}
     if 429 not in statuses:
         yield "no limit for one address"
+    if not rejected_addresses():
+        yield "scripts/watch cannot see the rejections"
     if ask(port, "GET", "/auth/v1/settings", other)[0] == 429:
         yield "one busy client behind the proxy shuts out the others"
 
@@ -176,7 +185,7 @@ def main():
         sys.exit(bool(wrong))
     with haproxy(sys.argv[1]) as port:
         # The rate limit is tested last, because that exhausts it for this address.
-        wrong = [line for check in (check_requests, check_tokens, check_browsers, check_files, check_limit)
+        wrong = [line for check in (check_requests, check_tokens, check_browsers, check_files, check_uploads, check_limit)
                  for line in check(port(8000))]
     print(*wrong, sep="\n", end="\n" if wrong else "")
     if wrong:

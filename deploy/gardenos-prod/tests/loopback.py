@@ -138,6 +138,12 @@ def ask(at, method, path, headers=None, authority=None, name="127.0.0.1"):
     return answer.status, {name.lower(): value for name, value in answer.getheaders()}, seen
 
 
+def rejected_addresses() -> int:
+    """The metric that scripts/watch reads."""
+    found = re.search(r'haproxy_sticktable_used\{name="rejected".* (\d+)', ask(port("8404"), "GET", "/metrics?scope=sticktable")[2]["text"])
+    return int(found[1]) if found else 0
+
+
 def read_settings(file):
     return dict(line.split("=", 1) for line in pathlib.Path(file).read_text().splitlines()
                 if "=" in line and not line.startswith("#"))
