@@ -5,11 +5,12 @@
 #   etcd       Debian's etcd and etcdctl
 #   haproxy    Debian's HAProxy, and dehydrated, which orders certificates for it
 #   pgbouncer  Debian's PgBouncer
+#   toolchain  the compiler, which gardenos-prod/scripts/build-images runs with limits
 #
 #   docker build -f deploy/Dockerfile --target full -t gardenos/postgres:15 .
 #
 # Arguments:
-#   PG_MAJOR    14 to 18. Debian 12 has 15; another one is taken from PostgreSQL's own archive (PGDG).
+#   PG_MAJOR    14 to 18, from PostgreSQL's own archive (PGDG)
 #   EXTENSIONS  extension packages, without "postgresql-15-". The default covers the packaged extensions that Supabase
 #               databases use. gardenos-prod/postgres/extensions lists their SQL names for the deployment.
 #   PGDG        "no" uses only Debian's packages, which lack pgvector for PostgreSQL 15
@@ -67,8 +68,17 @@ EXPOSE 6432
 ENTRYPOINT ["pgbouncer", "/etc/gardenos/pgbouncer/pgbouncer.ini"]
 
 # ---- the programs --------------------------------------------------------------------------------------
-FROM ${RUST_IMAGE} AS programs
+FROM ${RUST_IMAGE} AS toolchain
 SHELL ["/bin/bash", "-o", "pipefail", "-ec"]
+# Package versions are not pinned, so that a rebuild gets security updates.
+# hadolint ignore=DL3008
+RUN if command -v cargo; then \
+        apt-get update; \
+        apt-get install -y --no-install-recommends protobuf-compiler libprotobuf-dev; \
+        rm -rf /var/lib/apt/lists/*; \
+    fi
+
+FROM toolchain AS programs
 WORKDIR /src
 COPY deploy/prebuilt deploy/prebuilt
 COPY deploy/systemd/put-programs deploy/systemd/
@@ -76,14 +86,9 @@ COPY Cargo.toml Cargo.lock ./
 COPY proto proto
 COPY agent agent
 COPY chaos-tests chaos-tests
-# Package versions are not pinned, so that a rebuild gets security updates.
-# hadolint ignore=DL3008
 RUN if [ -e deploy/prebuilt/garden-agent ]; then \
         from=deploy/prebuilt; \
     else \
-        apt-get update; \
-        apt-get install -y --no-install-recommends protobuf-compiler libprotobuf-dev; \
-        rm -rf /var/lib/apt/lists/*; \
         cargo build --release --locked -p garden-agent; \
         from=target/release; \
     fi; \
@@ -114,8 +119,8 @@ FROM base AS full
 ARG PG_MAJOR=15
 ARG EXTENSIONS="pgvector hypopg partman pgaudit pgrouting pgtap plpgsql-check postgis-3 postgis-3-scripts repack rum"
 ARG PGDG=yes
-# Supabase's Realtime needs wal2json, and pg_cron is preloaded. If Debian has the server, the pin limits PGDG to
-# packages that Debian lacks. `create_main_cluster = false` leaves initdb to the agent. The symbolic link makes
+# Supabase's Realtime needs wal2json, and pg_cron is preloaded. PGDG's extensions can conflict with Debian's server, so
+# the server comes from PGDG too. `create_main_cluster = false` leaves initdb to the agent. The symbolic link makes
 # postgresql.bin_dir independent of the version.
 # hadolint ignore=DL3008,SC3054
 RUN mkdir -p /etc/postgresql-common; \
@@ -123,9 +128,6 @@ RUN mkdir -p /etc/postgresql-common; \
     apt-get update; \
     apt-get install -y --no-install-recommends postgresql-common; \
     if [ "$PGDG" = yes ]; then \
-        if apt-cache show "postgresql-$PG_MAJOR" >/dev/null 2>&1; then \
-            printf 'Package: *\nPin: release o=apt.postgresql.org\nPin-Priority: 100\n' >/etc/apt/preferences.d/pgdg; \
-        fi; \
         /usr/share/postgresql-common/pgdg/apt.postgresql.org.sh -y; \
     fi; \
     packages=(); \
