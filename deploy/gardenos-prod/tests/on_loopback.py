@@ -42,7 +42,7 @@ def environment(name, files):
 
 def here(text):
     """Rewrites a database URL to point to the local server."""
-    return re.sub(r"@haproxy:5000/(\w+)\?\S*", rf"@/\1?host={database}", text)
+    return re.sub(r"@haproxy:\d+/(\w+)\?\S*", rf"@/\1?host={database}", text)
 
 
 def started(name, files, directory):

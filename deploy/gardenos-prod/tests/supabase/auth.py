@@ -17,7 +17,7 @@ from common import Answer, Database, Service, address, claims, env, need, token
 def file_settings(path):
     with open(path) as file:
         pairs = (line.rstrip("\n").split("=", 1) for line in file if "=" in line)
-        return {key: value[1:-1] if value[:1] == value[-1:] == '"' and len(value) > 1 else value for key, value in pairs}
+        return {key: value[1:-1] if value[:1] == value[-1:] and value[:1] in "'\"" and len(value) > 1 else value for key, value in pairs}
 
 
 class Auth(Service):
@@ -37,7 +37,7 @@ class Auth(Service):
         if not self.public.endswith("/auth/v1"):
             sys.exit("API_EXTERNAL_URL does not lead to Auth")
         self.confirmed = env["GOTRUE_MAILER_AUTOCONFIRM"] == "true"
-        self.database = Database(need("GOTRUE_DB_DATABASE_URL"))
+        self.database = Database(need("GOTRUE_DB_DATABASE_URL"), idle_max=int(env.get("GOTRUE_DB_MAX_IDLE_POOL_SIZE", "0")))
 
     def refuses(self):
         if env.get("GOTRUE_RATE_LIMIT_HEADER") != "X-Real-IP":
@@ -137,6 +137,9 @@ class Auth(Service):
 
     def user(self, request):
         who = claims(request.token(), self.secret)
+        # Auth reads the session, the identities and the factors in separate queries.
+        for _ in range(4):
+            self.database.run("select 1")
         found = who and "sub" in who and self.found("id = %s", who["sub"])
         return Answer(200, shown(found[0])) if found else refused(403, "bad_jwt", "invalid JWT: unable to parse or verify signature")
 

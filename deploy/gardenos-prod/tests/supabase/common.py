@@ -12,6 +12,7 @@ import os
 import sys
 import threading
 import urllib.parse
+from collections.abc import Iterator
 
 import psycopg2
 
@@ -77,8 +78,8 @@ class Database:
     """A connection pool. `again` retries on a new connection, to imitate services that validate connections before
     use."""
 
-    def __init__(self, dsn, again=True, **more):
-        self.dsn, self.again, self.more = dsn, again, more
+    def __init__(self, dsn, again=True, idle_max=20, **more):
+        self.dsn, self.again, self.idle_max, self.more = dsn, again, idle_max, more
         self.idle = []
         self.lock = threading.Lock()
 
@@ -96,14 +97,23 @@ class Database:
         return self._run(connection or self.connect(), statement, arguments, before)
 
     def _run(self, connection, statement, arguments, before):
-        with connection, connection.cursor() as cursor:
+        with self.transaction(connection) as cursor:
             for first in before:
                 cursor.execute(*first)
             cursor.execute(statement, arguments)
-            rows = cursor.fetchall() if cursor.description else None
+            return cursor.fetchall() if cursor.description else None
+
+    @contextlib.contextmanager
+    def transaction(self, connection: psycopg2.extensions.connection | None = None) -> Iterator[psycopg2.extensions.cursor]:
+        """Commits at the end of the block, and never retries."""
         with self.lock:
-            self.idle.append(connection)
-        return rows
+            connection = connection or (self.idle.pop() if self.idle else None)
+        connection = connection or self.connect()
+        with connection, connection.cursor() as cursor:
+            yield cursor
+        with self.lock:
+            if len(self.idle) < self.idle_max:
+                self.idle.append(connection)
 
 
 # ---- HTTP --------------------------------------------------------------------------------------------------
@@ -166,7 +176,13 @@ class Service:
 
 class Handler(http.server.BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
     service = None
+
+    def handle(self) -> None:
+        # HAProxy resets idle connections.
+        with contextlib.suppress(ConnectionResetError):
+            super().handle()
 
     def handle_any(self):
         url = urllib.parse.urlsplit(self.path)
@@ -181,6 +197,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
             self.close_connection = True
             return
         text = answer.body if isinstance(answer.body, bytes) else json.dumps(answer.body, default=str).encode()
+        # On a connection that stays open, a body after 204 would be taken for the next response.
+        text = b"" if answer.status == 204 else text
         self.send_response(answer.status)
         for name, value in ({"Content-Type": "application/json"} | answer.headers).items():
             self.send_header(name, value)

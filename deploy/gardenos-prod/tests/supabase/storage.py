@@ -3,11 +3,32 @@
 import email.parser
 import email.policy
 import os
+import subprocess
 import sys
+import threading
 import urllib.request
 import uuid
 
+import psycopg2
 from common import Answer, Database, Service, address, claims, env, mapped, need
+
+
+class Remover:
+    """Deletes files as Storage does, through Node's fs/promises.rm, so that NODE_OPTIONS applies."""
+
+    SCRIPT = """require('node:readline').createInterface({ input: process.stdin }).on('line', (path) =>
+        require('node:fs/promises').rm(path, { recursive: true, force: true }).then(() => console.log()))"""
+
+    def __init__(self) -> None:
+        self.node = subprocess.Popen(["node", "-e", self.SCRIPT], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        self.lock = threading.Lock()
+
+    def __call__(self, path: str) -> None:
+        with self.lock:
+            for name in (path, f"{path}.info"):
+                print(name, file=self.node.stdin, flush=True)
+                if not self.node.stdout.readline():
+                    raise OSError("node has exited")
 
 
 class Storage(Service):
@@ -30,6 +51,7 @@ class Storage(Service):
         self.database = Database(need("DATABASE_URL"))
 
     def start(self):
+        self.remove = Remover()
         # Like a migration, keep the tables of an older version.
         self.database.run("create table if not exists storage.buckets(id text primary key, name text not null, public boolean default false)")
         self.database.run("create table if not exists storage.objects(id uuid primary key default gen_random_uuid(), bucket_id text references storage.buckets, "
@@ -74,7 +96,7 @@ class Storage(Service):
             return Answer(200, {"message": "Successfully deleted"})
         rows = self.database.run("delete from storage.objects where bucket_id = %s and name = any (%s) returning name, version", bucket, request.json()["prefixes"])
         for name, version in rows:
-            os.remove(self.path({"bucket": bucket, "name": name}, version))
+            self.remove(self.path({"bucket": bucket, "name": name}, version))
         return Answer(200, [{"name": name} for name, _ in rows])
 
     def buckets(self, request, who):
@@ -107,9 +129,23 @@ class Storage(Service):
         with open(path, "wb") as file:
             file.write(content)
         os.setxattr(path, "user.supabase.content-type", kind.encode())
-        self.database.run("insert into storage.objects(bucket_id, name, owner_id, version) values (%s, %s, %s, %s) "
-                          "on conflict (bucket_id, name) do update set version = excluded.version", place["bucket"], place["name"], who.get("sub"), version)
+        try:
+            self.replace(place, who.get("sub"), version)
+        except psycopg2.Error:
+            self.remove(path)
+            raise
         return Answer(200, {"Key": f"{place['bucket']}/{place['name']}", "Id": version})
+
+    def replace(self, place: dict[str, str], owner: str | None, version: str) -> None:
+        """Like Storage, deletes the previous version before the commit."""
+        key = place["bucket"], place["name"]
+        with self.database.transaction() as cursor:
+            cursor.execute("select version from storage.objects where bucket_id = %s and name = %s for update", key)
+            previous = cursor.fetchone()
+            cursor.execute("insert into storage.objects(bucket_id, name, owner_id, version) values (%s, %s, %s, %s) "
+                           "on conflict (bucket_id, name) do update set version = excluded.version", (*key, owner, version))
+            if previous:
+                self.remove(self.path(place, previous[0]))
 
     def send(self, place, who=None):
         """The database has the current version, and the file has the content type."""
