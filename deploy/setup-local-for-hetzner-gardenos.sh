@@ -1,4 +1,4 @@
-#!/usr/bin/env bash
+#!/bin/sh
 # Configures an application on a developer's machine for the GardenOS server. Fetches the developer settings over ssh,
 # checks the ports, writes .env.local, and tests the database and Supabase.
 #
@@ -14,24 +14,20 @@
 #   --database-host NAME   how this machine reaches 5000 and 5001 (default: HOST, or a tunnel)
 #   --supabase-url URL     Supabase's URL (default: the server's public address if it works, or a tunnel)
 #   --read-write           use the database role that may change rows (default: the read-only role)
+#   --full-access          use the role that may read and change all rows, in spite of row-level security. On a
+#                          terminal, the script offers this if tables would appear empty
 #   --service-key          also write SUPABASE_SERVICE_ROLE_KEY, which bypasses row-level security
 #   --close-tunnel         only close the tunnel
 #   --ssh-config FILE      as in ssh -F
-set -euo pipefail
-here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+set -eu
+here=$(CDPATH='' cd "$(dirname "$0")" && pwd)
 template=$here/gardenos-prod/.env.local.hetzner-gardenos
-env_file=.env.local database_host='' supabase_url='' host='' ssh_config='' ssh_options=() rights='' service_key='' only_close=no
-# shellcheck source=deploy/lib/remembered.sh
-source "$here/lib/remembered.sh"
-
-die() {
-    printf 'error: %s\n' "$*" >&2
-    exit 1
-}
-say() { printf '==> %s\n' "$*"; }
+env_file=.env.local database_host='' supabase_url='' host='' ssh_config='' rights='' service_key='' only_close=no
+# shellcheck source=deploy/lib/laptop.sh
+. "$here/lib/laptop.sh"
 
 while [ $# -gt 0 ]; do
-    case $1 in --env | --database-host | --supabase-url | --ssh-config) [[ ${2:--} != -* ]] || die "$1 needs a value" ;; esac
+    case $1 in --env | --database-host | --supabase-url | --ssh-config) case ${2:--} in -*) die "$1 needs a value" ;; esac ;; esac
     case $1 in
         --env) env_file=$2 && shift ;;
         --database-host) database_host=$2 && shift ;;
@@ -39,9 +35,10 @@ while [ $# -gt 0 ]; do
         --ssh-config) ssh_config=$2 && shift ;;
         # A server with an earlier release reads only the first option.
         --read-write) rights='--read-write --own-role' ;;
+        --full-access) rights=--full-access ;;
         --service-key) service_key=--service-key ;;
         --close-tunnel) only_close=yes ;;
-        -h | --help) sed -n '2,/^set /s/^# \{0,1\}//p' "$0" && exit ;;
+        -h | --help) usage && exit ;;
         -*) die "unknown option $1; see --help" ;;
         *) [ -z "$host" ] || die "one host, please" && host=$1 ;;
     esac
@@ -50,19 +47,18 @@ done
 host=${host:-$(last_host)}
 [ -n "$host" ] || die "no host given; see --help"
 ssh_config=${ssh_config:-$(remembered "$host" ssh_config)}
-[ -z "$ssh_config" ] || ssh_options=(-F "$ssh_config")
 may_tunnel=yes
 [ -z "$database_host" ] || may_tunnel=no
 database_host=${database_host:-${host#*@}}
 # The path of a socket must be short.
-tunnel=$memory/tunnel-$(cksum <<<"${host#*@}" | cut -d ' ' -f 1)
+tunnel=$memory/tunnel-$(echo "${host#*@}" | cksum | cut -d ' ' -f 1)
 umask 077
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
+trap 'exit 130' INT TERM HUP
 
-on_host() {
-    ssh "${ssh_options[@]}" -o BatchMode=yes -o ConnectTimeout=10 -- "$host" "$@"
-}
+# current KEY: prints the value in the application's file.
+current() { sed -nE "s/^(export )?$1=//p" "$env_file" 2>/dev/null | tail -n 1 | tr -d "\"'"; }
 
 value() { sed -n "s/^$1=//p" "$work/values"; }
 
@@ -71,13 +67,13 @@ set_value() {
     mv "$work/changed" "$work/values"
 }
 
-# ---- 2: connectivity -----------------------------------------------------------------------------------------
+# ---- connectivity --------------------------------------------------------------------------------------------
 
-# shellcheck disable=SC2016 # for the inner bash
-reached() { timeout 5 bash -c 'exec 3<>"/dev/tcp/$0/$1"' "${2:-$database_host}" "$1" 2>/dev/null; }
+# reached PORT [HOST]: curl reports a time for the connect only if that has succeeded, whatever the protocol is.
+reached() { curl -s -o /dev/null --noproxy '*' --max-time 5 -w '%{time_connect}' "http://${2:-$database_host}:$1" | grep -q '[1-9]'; }
 
 close_tunnel() {
-    ssh "${ssh_options[@]}" -S "$tunnel" -O exit -- "$host" 2>/dev/null || rm -f "$tunnel"
+    our_ssh -S "$tunnel" -O exit -- "$host" 2>/dev/null || rm -f "$tunnel"
     # ssh removes its socket when it has released the ports.
     for _ in $(seq 50); do
         [ -e "$tunnel" ] || break
@@ -86,18 +82,16 @@ close_tunnel() {
 }
 
 # add_forward PORT_KEY BIND_KEY: forwards the same port number if it is free here, and records the local port.
-forwards=()
+forwards=''
 add_forward() {
-    local port
     port=$(value "$1")
     [ -n "$port" ] || return 0
     while reached "$port" 127.0.0.1; do port=$((port + 100)); done
-    forwards+=(-L "127.0.0.1:$port:$(value "$2" | grep . || echo 127.0.0.1):$(value "$1")")
+    forwards="$forwards -L 127.0.0.1:$port:$(value "$2" | grep . || echo 127.0.0.1):$(value "$1")"
     set_value "$1" "$port"
 }
 
 open_tunnel() {
-    local key
     [ "$may_tunnel" = yes ] || return 0
     close_tunnel
     if ! reached "$(value DATABASE_PORT)"; then
@@ -110,15 +104,16 @@ open_tunnel() {
         add_forward GATEWAY_PORT BIND_GATEWAY
         set_value SUPABASE_PUBLIC_URL "http://127.0.0.1:$(value GATEWAY_PORT)"
     fi
-    [ "${#forwards[@]}" -gt 0 ] || return 0
+    [ -n "$forwards" ] || return 0
     mkdir -p "$memory"
-    ssh "${ssh_options[@]}" -o BatchMode=yes -o ConnectTimeout=10 -o ExitOnForwardFailure=yes -o ServerAliveInterval=15 -o ControlPersist=no \
-        -f -N -M -S "$tunnel" "${forwards[@]}" -- "$host" </dev/null >"$work/tunnel" 2>&1 || die "cannot open a tunnel to $host: $(cat "$work/tunnel")"
+    # shellcheck disable=SC2086 # a list of options
+    our_ssh -o ExitOnForwardFailure=yes -o ControlPersist=no \
+        -f -N -M -S "$tunnel" $forwards -- "$host" </dev/null >"$work/tunnel" 2>&1 || die "cannot open a tunnel to $host: $(cat "$work/tunnel")"
     say "opened a tunnel to $host; run this again when the connection was lost, or close it with --close-tunnel"
 }
 
 reach() {
-    local port bad=0
+    bad=0
     say "ports of $database_host"
     for port in "$(value DATABASE_PORT)" "$(value DATABASE_READ_PORT)"; do
         if reached "$port"; then echo "    $port is reachable"; else echo "    $port is not reachable" && bad=1; fi
@@ -126,11 +121,11 @@ reach() {
     [ "$bad" -eq 0 ] || die "the database cannot be reached from here: check BIND_DATABASE in .env.production of the server and its firewall, or omit --database-host to get a tunnel"
 }
 
-# ---- 1: developer settings -------------------------------------------------------------------------------------
+# ---- developer settings -------------------------------------------------------------------------------------
 
 fetch() {
-    on_host true </dev/null || die "cannot log in to $host with ssh"
-    say "settings from $host"
+    # The old server's key gave full access too.
+    if [ "$rights" = --full-access ] && [ -n "$(current SUPABASE_SERVICE_ROLE_KEY)" ]; then service_key=--service-key; fi
     on_host "/opt/gardenos-prod/scripts/developer-settings $rights $service_key" </dev/null >"$work/settings" || die "cannot fetch the developer settings from the server"
     # A server with an earlier release has only one role, and does not name it.
     grep -q '^DEVELOPER_ROLE=' "$work/settings" || echo DEVELOPER_ROLE=gardenos_developer >>"$work/settings"
@@ -150,7 +145,17 @@ fetch() {
     } >"$work/values"
 }
 
-# ---- 3: .env.local -----------------------------------------------------------------------------------------------
+hides_rows() { value HIDDEN_TABLES | grep -q '^[1-9]'; }
+
+offer_full_access() {
+    if [ ! -t 0 ] || ! hides_rows; then return; fi
+    echo "    tables with row-level security, which appear empty through DATABASE_URL: $(value HIDDEN_TABLES)"
+    confirmed "Let this application read and change all rows of the production database (--full-access)?" || return 0
+    rights=--full-access
+    fetch
+}
+
+# ---- .env.local -----------------------------------------------------------------------------------------------
 
 # Fills in the template, omitting components that the server does not run. Values may contain any character, so sed is
 # not used.
@@ -181,22 +186,41 @@ merged() {
 
 # unserved: prints the template's keys that are in the file but have no value on the server.
 unserved() {
-    sed -n 's/^\([A-Z][A-Z_]*\)=.*/\1/p' "$template" | grep -vx SUPABASE_SERVICE_ROLE_KEY | grep -vxFf <(cut -d = -f 1 "$work/filled") |
-        while IFS= read -r key; do ! grep -qE "^(export )?$key=" "$env_file" || echo "$key"; done | paste -sd ' '
+    sed -n 's/^\([A-Z][A-Z_]*\)=.*/\1/p' "$template" | grep -vx SUPABASE_SERVICE_ROLE_KEY | while IFS= read -r key; do
+        if ! grep -q "^$key=" "$work/filled" && [ -n "$(current "$key")" ]; then echo "$key"; fi
+    done | paste -sd ' ' -
 }
 
-check_service_key() {
-    local key
-    key=$(sed -nE 's/^(export )?SUPABASE_SERVICE_ROLE_KEY=//p' "$env_file" | tail -n 1 | tr -d "\"'")
-    if [ -z "$key" ] || [ -z "$(value SERVICE_KEY_DIGEST)" ]; then return; fi
-    [[ $(value SERVICE_KEY_DIGEST) == *"$(printf %s "$key" | sha256sum | cut -c 1-16)"* ]] ||
-        echo "warning: SUPABASE_SERVICE_ROLE_KEY in $env_file is not this server's, so requests with it get 401; --service-key replaces it" >&2
+# names_host VALUE: whether the value is the server's name, or a URL with that name.
+names_host() { case /$1/ in *[/@]"${host#*@}"[:/]*) ;; *) return 1 ;; esac; }
+
+# server_side_keys: applications often have Supabase's URL and key a second time, without the prefix for browsers.
+server_side_keys() {
+    url=$(current SUPABASE_URL)
+    if [ -z "$url" ] || [ -z "$(value ANON_KEY)" ]; then return; fi
+    names_host "$url" || [ "$url" = "$(current NEXT_PUBLIC_SUPABASE_URL)" ] || return 0
+    echo "SUPABASE_URL=$(value SUPABASE_PUBLIC_URL)"
+    [ -z "$(current SUPABASE_ANON_KEY)" ] || echo "SUPABASE_ANON_KEY=$(value ANON_KEY)"
+}
+
+warnings() {
+    key=$(current SUPABASE_SERVICE_ROLE_KEY)
+    if [ -n "$key" ] && [ -n "$(value SERVICE_KEY_DIGEST)" ] && ! value SERVICE_KEY_DIGEST | grep -qx "$(printf %s "$key" | sha256 | cut -c 1-16)"; then
+        echo "warning: SUPABASE_SERVICE_ROLE_KEY in $env_file is not this server's, so requests with it get 401; --service-key replaces it"
+    fi
+    sed -nE 's/^(export )?([A-Za-z_][A-Za-z_0-9]*)=.*/\2/p' "$env_file" | while IFS= read -r key; do
+        if ! grep -q "^$key=" "$work/filled" && names_host "$(current "$key")"; then
+            echo "warning: $key in $env_file names ${host#*@} and was not changed; the old database and the old Supabase there no longer work"
+        fi
+    done
+    ! hides_rows || echo "warning: tables with row-level security, which appear empty through DATABASE_URL unless a policy applies to $(value DEVELOPER_ROLE): $(value HIDDEN_TABLES); --full-access shows all rows"
 }
 
 write() {
-    local backup kept=''
+    kept=''
     say "$env_file"
     filled >"$work/filled"
+    server_side_keys >>"$work/filled"
     [ ! -e "$env_file" ] || kept=$(unserved || true)
     [ -z "$kept" ] || echo "    the server has no value for $kept: left unchanged"
     if [ -e "$env_file" ]; then merged "$env_file" >"$work/new"; else merged /dev/null >"$work/new"; fi
@@ -207,28 +231,27 @@ write() {
     if [ -e "$env_file" ]; then
         backup=$env_file.backup-$(date +%Y%m%d-%H%M%S)
         # Never overwrite an earlier backup.
-        [ ! -e "$backup" ] || backup+=-$$
+        [ ! -e "$backup" ] || backup=$backup-$$
         cp -p "$env_file" "$backup"
         echo "    saved the previous file as $backup"
     fi
     # Replace the file atomically.
     cp "$work/new" "$env_file.new"
     mv "$env_file.new" "$env_file"
-    echo "    set $(cut -d = -f 1 "$work/filled" | paste -sd ' ')"
+    echo "    set $(cut -d = -f 1 "$work/filled" | paste -sd ' ' -)"
 }
 
-# ---- 4: connection tests -----------------------------------------------------------------------------------------
+# ---- connection tests -----------------------------------------------------------------------------------------
 
 # The address is read from a file: a command line can be seen by others.
 ask() {
-    local key=$1 statement=$2
+    key=$1 statement=$2
     PGPASSWORD=$(sed -n 's/^DEVELOPER_PASSWORD=//p' "$work/values") PGCONNECT_TIMEOUT=5 \
         psql -XAtq -v ON_ERROR_STOP=1 -c "$statement" \
         "$(sed -n "s/^$key=//p" "$env_file" | sed 's#^postgres://\([^:]*\):[^@]*@#postgres://\1@#')"
 }
 
 try() {
-    local version
     say "the database"
     command -v psql >/dev/null || { echo "    skipped: psql is not installed" && return; }
     version=$(ask DATABASE_URL 'show server_version') || die "cannot log in to the database on the port for writes"
@@ -240,7 +263,7 @@ try() {
 
 # answers URL [OPTIONS]: whether any Supabase service responds at the URL.
 answers() {
-    local path url=$1
+    url=$1
     shift
     case " $(value SUPABASE_PARTS) " in
         "  " | *" auth "*) path=/auth/v1/health ;;
@@ -254,7 +277,6 @@ answers() {
 
 # A failure is not fatal, because the database is useful without Supabase.
 try_supabase() {
-    local url
     url=$(value SUPABASE_PUBLIC_URL)
     say "Supabase"
     if [ -z "$url" ]; then
@@ -276,11 +298,13 @@ TEXT
 }
 
 if [ "$only_close" = yes ]; then close_tunnel && say "the tunnel to $host is closed" && exit; fi
+on_host true </dev/null || die "cannot log in to $host with ssh"
+say "settings from $host"
 fetch
+offer_full_access
 open_tunnel
 reach
 write
-check_service_key
 try
 try_supabase
 say "ready"
@@ -290,3 +314,4 @@ cat <<TEXT
     settings  $env_file, for you only
     next      npm run dev, then http://localhost:3000
 TEXT
+warnings >&2

@@ -62,6 +62,8 @@ jobs:
           - deploy-early-kills
           - deploy-late-kills
           - deploy-rollback
+          - deploy-lost-connection
+          - deploy-earlier-release
           - deploy-lost-server
           - deploy-defaults
           - stack-services
@@ -84,6 +86,27 @@ jobs:
           dockerd >/tmp/dockerd.log 2>&1 &
           timeout 60 sh -c 'until docker info; do sleep 1; done'
           ./deploy/test --long ${{ matrix.part }}
+  # What the other jobs replace: the compiled agent, PGDG's packages, Supabase's own images, and systemd.
+  gardenos-defaults:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+      - name: Let root log in on this machine
+        run: |
+          sudo apt-get update && sudo apt-get install -y openssh-server
+          cd "$RUNNER_TEMP"
+          ssh-keygen -q -t ed25519 -N '' -f key
+          sudo mkdir -p /run/sshd
+          sudo /usr/sbin/sshd -f /dev/null -o ListenAddress=127.0.0.1:2222 -o "AuthorizedKeysFile=$PWD/key.pub" -o StrictModes=no -o UsePAM=yes
+          printf 'Port 2222\nIdentityFile %s/key\nStrictHostKeyChecking accept-new\n' "$PWD" >ssh_config
+      - run: deploy/deploy-gardenos-prod-to-hetzner.sh --ssh-config "$RUNNER_TEMP/ssh_config" --without-old root@localhost
+      - name: No extension is missing, and the smoke test has no warning
+        shell: bash
+        run: |
+          sudo /opt/gardenos-prod/scripts/smoke | tee smoke.log
+          if sudo grep -E '^ +warning|NOT IN THIS IMAGE: no archive has postgresql-[0-9]+-[a-z]' smoke.log /var/lib/gardenos/build.log; then exit 1; fi
+      - if: failure()
+        run: sudo /opt/gardenos-prod/scripts/compose logs --tail 100
   workflows:
     runs-on: ubuntu-24.04
     steps:

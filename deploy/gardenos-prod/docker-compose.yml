@@ -209,6 +209,9 @@ services:
     volumes:
       - ./runtime/haproxy:/etc/gardenos/haproxy:ro
       - ./certs/haproxy:/etc/gardenos/certs:ro
+    sysctls:
+      # Close a connection after about 13 s without an acknowledgement, instead of 15 minutes.
+      net.ipv4.tcp_retries2: 5
     mem_limit: ${HAPROXY_MEMORY:-256m}
     cpus: ${HAPROXY_CPUS:-1}
     pids_limit: 64
@@ -273,6 +276,8 @@ services:
       GOTRUE_RATE_LIMIT_HEADER: X-Real-IP
       GOTRUE_DB_DRIVER: postgres
       GOTRUE_DB_MAX_POOL_SIZE: "20"
+      # By default Auth keeps no connection, and opens five for each request for a user.
+      GOTRUE_DB_MAX_IDLE_POOL_SIZE: "20"
       GOTRUE_DB_CONN_MAX_LIFETIME: 5m
       GOTRUE_JWT_ADMIN_ROLES: service_role
       GOTRUE_JWT_AUD: authenticated
@@ -385,7 +390,9 @@ services:
       REGION: ${STORAGE_REGION:-local}
       ENABLE_IMAGE_TRANSFORMATION: "true"
       IMGPROXY_URL: http://imgproxy:5001
+      NODE_OPTIONS: --require=/etc/gardenos/storage/delay-deletions.cjs
     volumes:
+      - ./runtime/storage:/etc/gardenos/storage:ro
       - storage-data:/var/lib/storage
       - ./certs/clients:/etc/gardenos/certs:ro
     mem_limit: ${STORAGE_MEMORY:-512m}
@@ -432,7 +439,7 @@ services:
     environment:
       PG_META_PORT: "8080"
       PG_META_DB_HOST: haproxy
-      PG_META_DB_PORT: "5000"
+      PG_META_DB_PORT: "5010"
       PG_META_DB_NAME: ${POSTGRES_DB:-postgres}
       PG_META_DB_USER: supabase_admin
       PG_META_DB_SSL_MODE: verify-full
@@ -440,7 +447,7 @@ services:
       NODE_EXTRA_CA_CERTS: /etc/gardenos/certs/ca.crt
     volumes:
       - ./certs/clients:/etc/gardenos/certs:ro
-    mem_limit: ${META_MEMORY:-256m}
+    mem_limit: ${META_MEMORY:-512m}
     cpus: ${META_CPUS:-1}
     healthcheck:
       test: [CMD, node, -e, "fetch('http://localhost:8080/health').then((r) => { if (r.status !== 200) throw new Error(r.status) })"]

@@ -1,11 +1,10 @@
 # shellcheck shell=bash
-# Checks that this host meets the requirements, and changes nothing. The file is piped to the remote shell after lib.sh,
-# so nothing here may read standard input. All findings are printed, one per line, before it fails.
-# shellcheck disable=SC2154 # from lib.sh
+# Checks that this host meets the requirements. All findings are printed, one per line, before the check fails.
+# shellcheck disable=SC2153,SC2154 # from the other files that `deploy` sources
 
 bad=0
-# The nodes need at least 768 MB each and get half of the memory.
-memory_min_mb=4608
+# scripts/compute-parameters needs 768 MB for each node.
+nodes_min_mb=2304
 disk_min_mb=6000
 
 finding() {
@@ -13,10 +12,14 @@ finding() {
     bad=1
 }
 
+# Whether a port is in use, and whether a container of this stack uses it.
+taken() { [ -n "$(ss -Hltn "sport = :$1")" ]; }
+ours() { command -v docker >/dev/null && [ -n "$(docker ps -q --filter name=gardenos- --filter "publish=$1" 2>/dev/null)" ]; }
+
 settings_place() { if [ -e "$settings" ]; then echo "$settings on the host"; else echo "the file for --settings"; fi; }
 
 check_system() {
-    local id=unknown memory
+    local id=unknown
     [ "$(id -u)" -eq 0 ] || finding "this needs root on the host"
     # shellcheck source=/dev/null
     [ ! -r /etc/os-release ] || id=$(. /etc/os-release && echo "$ID $VERSION_ID")
@@ -25,20 +28,40 @@ check_system() {
         *) command -v docker >/dev/null || finding "the system is $id: Docker, Compose and Python 3.9 with websocket-client must be installed by hand, then run this again" ;;
     esac
     [ "$(uname -m)" = x86_64 ] || say "the images must be built for $(uname -m)"
-    memory=$(awk '/^MemTotal:/ {print int($2 / 1024)}' /proc/meminfo)
-    if [ "$memory" -lt "$memory_min_mb" ] && ! grep -qs '^NODES_MEMORY_MB=.' "$settings"; then
-        finding "$memory MB of memory, $memory_min_mb are needed"
-    fi
     [ "$MODE" = rollback ] || ! command -v python3 >/dev/null || python3 -c 'import sys; sys.exit(sys.version_info < (3, 9))' || finding "$(python3 --version) is too old: 3.9 is needed"
     command -v openssl >/dev/null || say "openssl will be installed"
+}
+
+# spare_memory_mb: prints what is left for the nodes, beside the programs that run now and the stack's other services.
+spare_memory_mb() {
+    local services_mb=2048
+    [ "$WITHOUT_SUPABASE" = no ] || services_mb=512
+    echo $(($(memory_mb MemAvailable) - services_mb))
+}
+
+# Only before the first run, because the stack's own use cannot be told from that of other programs.
+check_memory() {
+    local wanted spare
+    [ ! -e "$settings" ] || return 0
+    wanted=$(chosen NODES_MEMORY_MB) spare=$(spare_memory_mb)
+    # A recovery takes no other settings, and must not be refused on a server like the lost one.
+    [ "$MODE" != recover ] || wanted=${wanted:-$nodes_min_mb}
+    if [ -z "$wanted" ]; then
+        [ "$spare" -ge "$nodes_min_mb" ] ||
+            finding "$(memory_mb MemAvailable) MB of memory are available, $((nodes_min_mb - spare)) MB too little: stop other programs, or take the risk with NODES_MEMORY_MB=$nodes_min_mb in $(settings_place)"
+    elif [[ ! $wanted =~ ^[1-9][0-9]*$ ]] || [ "$wanted" -lt "$nodes_min_mb" ]; then
+        finding "NODES_MEMORY_MB is '$wanted': expected a number, at least $nodes_min_mb"
+    elif [ "$wanted" -gt "$spare" ]; then
+        warn "NODES_MEMORY_MB is $((wanted - spare)) MB more than this server can spare, so the kernel may kill a service under load"
+    fi
 }
 
 check_disk() {
     local old_mb=0 files_mb=0 free place=/var/lib/docker needed
     [ -d "$place" ] || place=/var/lib
     if moving; then
-        old_mb=$(old_sql "${OLD_DATABASE:-postgres}" 'select coalesce(sum(pg_database_size(oid)), 0)::bigint / 1000000 from pg_database') || old_mb=0
-        files_mb=$(du -sm "$(old_files)" 2>/dev/null | cut -f 1)
+        old_mb=$(old_admin 'select coalesce(sum(pg_database_size(oid)), 0)::bigint / 1000000 from pg_database') || old_mb=0
+        files_mb=$(du -sm "$(old_files)" 2>/dev/null | cut -f 1) || true
     fi
     free=$(df -Pm "$place" | awk 'NR == 2 {print $4}')
     # Three nodes, a scratch instance, two dumps, a backup. Uploaded files: the new Storage, a backup.
@@ -49,23 +72,24 @@ check_disk() {
 check_old() {
     local version
     [ "$WITHOUT_OLD" = no ] || { say "no old database" && return; }
-    if ! version=$(old_sql "${OLD_DATABASE:-postgres}" 'show server_version_num'); then
+    if ! version=$(old_admin 'show server_version_num'); then
         finding "cannot connect to the old database; see --old-port, --old-container, --old-user, --without-old"
         return
     fi
     version=$((version / 10000))
     [ "$version" -le "$PG_MAJOR" ] ||
         finding "the old database is PostgreSQL $version, the new one $PG_MAJOR: data can be migrated only to the same or a later version; raise PG_MAJOR in $(settings_place)"
-    [ "$(old_sql "${OLD_DATABASE:-postgres}" 'select rolsuper from pg_roles where rolname = current_user')" = t ] ||
+    [ "$(old_admin 'select rolsuper from pg_roles where rolname = current_user')" = t ] ||
         finding "${OLD_USER:-postgres} is not a superuser of the old database; --old-user names one"
-    say "old database${OLD_CONTAINER:+ in the container $OLD_CONTAINER}: PostgreSQL $version, $(old_databases | tr '\n' ' ')"
+    [ "$MODE" = rollback ] || old_sql template1 '' || finding "cannot connect to the old server's database template1, from which the cutover closes the others"
+    say "old database${OLD_CONTAINER:+ in the container $OLD_CONTAINER}: PostgreSQL $version, $(old_databases | paste -sd ' ' | grep . || echo closed)"
 }
 
 # Find missing extensions early, because the dump could not be restored without them.
 check_extensions() {
     local missing
     [ "$WITHOUT_OLD" = no ] || return 0
-    missing=$(missing_extensions "$EXTENSIONS") || return 0
+    missing=$(missing_extensions "$(packaged_extensions)") || return 0
     [ -z "$missing" ] || finding "$(about_extensions "$missing")"
 }
 
@@ -109,20 +133,28 @@ show_choices() {
     ! moving || say "--rehearse lists the objects that the migration changes or omits"
 }
 
-check_system
-check_mode
-# The old server may have been removed since the cutover.
-if [ "$MODE" = rollback ] || ! done_before cutover once; then check_old; fi
-# Extensions and uploaded files matter only while data is still to be moved. A rollback needs no space and no ports either.
-if [ "$MODE" != rollback ]; then
-    if moving; then
-        check_signups
-        check_extensions
-        check_files
+check() {
+    detect
+    check_system
+    check_mode
+    # The old server may have been removed since the cutover.
+    if [ "$MODE" = rollback ] || ! done_before cutover once; then check_old; fi
+    # Extensions and uploaded files matter only while data is still to be moved. A rollback needs no space and no ports either.
+    if [ "$MODE" != rollback ]; then
+        if moving && old_admin '' 2>/dev/null; then
+            check_signups
+            check_extensions
+            check_files
+        fi
+        check_memory
+        check_disk
+        check_ports
     fi
-    check_disk
-    check_ports
-fi
-[ "$bad" -eq 0 ] || exit 1
-[ "$MODE" != dry-run ] || [ -e "$settings" ] || show_choices
-[ ! -e "$state" ] || { say "done before:" && sed 's/^\(\S*\) \S* \(.*\)/        \1, \2/' "$state"; }
+    [ "$bad" -eq 0 ] || exit 1
+    [ "$MODE" != dry-run ] || [ -e "$settings" ] || show_choices
+    [ ! -e "$state" ] || { say "done before:" && sed 's/^\(\S*\) \S* \(.*\)/        \1, \2/' "$state"; }
+    if moving && [ "$MODE" != rollback ] && [ "$MODE" != save-secrets ]; then
+        list_changes
+        [ "$ASK" = no ] || [ "$MODE" = dry-run ] || exit 3
+    fi
+}

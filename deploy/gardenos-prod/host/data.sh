@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # Data migration: dumps the old database, and restores it into a scratch instance as a test and then into the cluster.
-# Sourced by `step`. A target is a container with a server that listens at /var/run/postgresql.
-# shellcheck disable=SC2153,SC2154 # from lib.sh and step
+# A target is a container with a server that listens at /var/run/postgresql.
+# shellcheck disable=SC2153,SC2154 # from the other files that `deploy` sources
 
 scratch=gardenos-scratch
 
@@ -18,7 +18,7 @@ target_script() { docker exec -i -e "PGOPTIONS=$quiet" "$1" psql -U postgres -XA
 # queries NAME...: prints these files of sql/.
 queries() {
     local name
-    for name in "$@"; do cat "$stack/host/sql/$name.sql"; done
+    for name in "$@"; do cat "$(dirname "${BASH_SOURCE[0]}")/sql/$name.sql"; done
 }
 
 # old_facts DATABASE, new_facts CONTAINER DATABASE: run the queries on standard input.
@@ -37,7 +37,7 @@ all_new_facts() {
 # all_old_facts [contents]
 all_old_facts() {
     local database
-    queries globals | old_facts "${OLD_DATABASE:-postgres}"
+    queries globals | old_facts postgres
     while IFS= read -r database <&5; do
         queries extensions definitions "$@" | old_facts "$database"
     done 5< <(old_databases)
@@ -52,7 +52,7 @@ dump_database() {
     coproc old_facts "$1"
     session=$! input=${COPROC[1]}
     echo 'begin isolation level repeatable read; select pg_export_snapshot();' >&"$input"
-    read -r -t 120 snapshot <&"${COPROC[0]}" || die "cannot take a snapshot of the old database $1"
+    read -r snapshot <&"${COPROC[0]}" || die "cannot take a snapshot of the old database $1"
     old pg_dump -Fc --snapshot "$snapshot" -d "$1" </dev/null >"$2"
     { echo "begin isolation level repeatable read; set transaction snapshot '$snapshot';" && queries extensions definitions contents; } | old_facts "$1"
     exec {input}>&-
@@ -65,7 +65,7 @@ dump_old() {
     rm -rf "$new"
     mkdir -p "$new"
     old pg_dumpall --roles-only </dev/null >"$new/roles.sql"
-    queries globals | old_facts "${OLD_DATABASE:-postgres}" >"$new/facts"
+    queries globals | old_facts postgres >"$new/facts"
     old_databases >"$new/databases"
     while IFS= read -r database <&3; do
         n=$((n + 1))
@@ -154,7 +154,7 @@ restore_database() {
 complete_database() {
     {
         cat "$stack/postgres/pooler.sql"
-        [ "$2" != "$(setting POSTGRES_DB | grep . || echo postgres)" ] || cat "$stack/postgres/schemas.sql"
+        [ "$2" != "$(setting_or POSTGRES_DB postgres)" ] || cat "$stack/postgres/schemas.sql"
         cat <<'SQL'
 select format('alter table %s disable trigger %I', tgrelid::regclass, tgname) from pg_trigger
     where tgfoid = to_regproc('supabase_functions.http_request') and not exists (select from pg_extension where extname = 'pg_net') \gexec
@@ -204,8 +204,8 @@ start_scratch() {
         --shm-size 256m --entrypoint sleep "$image" infinity >/dev/null
     target "$scratch" sh -c 'mkdir -p /tmp/agent && cat >/tmp/agent/role-passwords.psql' <"$stack/runtime/postgres-1/role-passwords.psql"
     target "$scratch" initdb -D /var/lib/postgresql/data/scratch --encoding UTF8 --locale en_US.UTF-8 --auth trust >/dev/null </dev/null
-    target "$scratch" pg_ctl -D /var/lib/postgresql/data/scratch -w -s -l /tmp/server.log start \
-        -o '-c listen_addresses= -c wal_level=logical -c shared_preload_libraries=pg_stat_statements,pg_cron -c fsync=off -c cron.database_name='"$(setting POSTGRES_DB | grep . || echo postgres)" </dev/null
+    target "$scratch" pg_ctl -D /var/lib/postgresql/data/scratch -w -t 3600 -s -l /tmp/server.log start \
+        -o '-c listen_addresses= -c wal_level=logical -c shared_preload_libraries=pg_stat_statements,pg_cron -c fsync=off -c cron.database_name='"$(setting_or POSTGRES_DB postgres)" </dev/null
     docker exec -e GARDENOS_AGENT_DIR=/tmp/agent "$scratch" /usr/local/share/gardenos/post-bootstrap \
         'host=/var/run/postgresql user=postgres dbname=postgres' </dev/null
 }

@@ -1,7 +1,6 @@
 # shellcheck shell=bash
-# Migrates the uploaded files of an old Supabase, whose database stores only their names. Sourced by `step`, and sent to
-# the host between lib.sh and check.sh.
-# shellcheck disable=SC2154 # from lib.sh
+# Migrates the uploaded files of an old Supabase, whose database stores only their names.
+# shellcheck disable=SC2153,SC2154 # from the other files that `deploy` sources
 
 # old_files: prints the old Storage directory, from --old-files or from the container's mounts.
 old_files() {
@@ -16,14 +15,15 @@ old_files() {
 # known_files: prints the number of files that the old databases list.
 known_files() { old_rows storage.objects; }
 
-# tenant DIRECTORY: prints the subdirectory with the files. Storage uses S3_BUCKET/TENANT even without S3.
+# tenant DIRECTORY: prints the subdirectory with the files. Storage uses S3_BUCKET/TENANT even without S3, and keeps
+# unfinished uploads in multiparts/ID.
 tenant() {
     local found
-    mapfile -t found < <(find "$1" -mindepth 2 -maxdepth 2 -type d 2>/dev/null)
+    mapfile -t found < <(find "${1%/}/" -mindepth 2 -maxdepth 2 -type d ! -path "${1%/}/multiparts/*" 2>/dev/null)
     [ "${#found[@]}" -eq 1 ] && printf '%s' "${found[0]}"
 }
 
-new_tenant() { echo "$(setting STORAGE_BUCKET | grep . || echo gardenos)/$(setting STORAGE_TENANT | grep . || echo gardenos)"; }
+new_tenant() { echo "$(setting_or STORAGE_BUCKET gardenos)/$(setting_or STORAGE_TENANT gardenos)"; }
 
 check_files() {
     local known dir

@@ -1,11 +1,11 @@
 # shellcheck shell=bash
-# Saves the secrets off the host, and rebuilds the stack from them and from the backups in S3. Sourced by `step`.
-# shellcheck disable=SC2154 # from lib.sh
+# Saves the secrets off the host, and rebuilds the stack from them and from the backups in S3.
+# shellcheck disable=SC2153,SC2154 # from the other files that `deploy` sources
 
 # secrets: prints an archive of everything that neither the backups nor the source tree have.
 secrets() {
-    local files=(.env.production certs)
-    [ ! -e "$stack/docker-compose.override.yml" ] || files+=(docker-compose.override.yml)
+    local file files=(.env.production certs)
+    for file in docker-compose.override.yml auth.env; do [ ! -e "$stack/$file" ] || files+=("$file"); done
     tar -C "$stack" --sort=name --mtime=@0 --numeric-owner -cf - "${files[@]}"
 }
 
@@ -14,15 +14,16 @@ unpack_secrets() {
     local key address
     [ ! -e "$var/recover-from" ] || return 0
     tar -C "$stack" --numeric-owner -xpf "$var/secrets.tar"
+    fit_memory
     for key in ETCD_{1,2,3}_STATE; do change "$key" new; done
     for key in "${binds[@]}"; do
-        address=$(of_stack bound "$key")
+        address=$(bound "$key")
         if [ -n "$(ip -o address show to "$address")" ]; then continue; fi
         say "warning: this host does not have the address $address of $key"
         if [ "$key" = BIND_PUBLIC ]; then change "$key" 0.0.0.0; else change "$key" 127.0.0.1; fi
     done
     [[ $(setting PUBLIC_HOST) == *[!0-9.]* ]] || change PUBLIC_HOST "$PUBLIC_HOST"
-    of_stack repository_path >"$var/recover-from"
+    repository_path >"$var/recover-from"
 }
 
 # The lost server's repository is only read. A recovery can therefore be repeated, and does no harm to the backups of a
@@ -37,7 +38,7 @@ step_recover() {
     docker logs "$(container postgres-1)" 2>&1 | sed -n 's/.*last completed transaction was at log time //p' | tail -n 1 >"$var/recovered-until"
     logged "the bucket does not accept a new repository" "$stack/scripts/backup" check
     say "restored the database from $(setting BACKUP_S3_BUCKET)$from"
-    if ! of_stack started storage || [ -n "$(setting STORAGE_S3_ENDPOINT)" ]; then return; fi
+    if ! started storage || [ -n "$(setting STORAGE_S3_ENDPOINT)" ]; then return; fi
     logged "Compose cannot create Storage's volume" compose up --no-start --no-deps storage
     if [ -n "$("$stack/scripts/backup-files" info --from "$from")" ]; then
         "$stack/scripts/backup-files" restore --from "$from" | sed 's/^==>/   /'

@@ -1,12 +1,14 @@
 # shellcheck shell=bash
-# The step that creates .env.production and adapts it to the host. Sourced by `step`, and sent to the host before
-# check.sh.
-# shellcheck disable=SC2154 # from lib.sh and step
+# The step that creates .env.production and adapts it to the host.
+# shellcheck disable=SC2153,SC2154 # from the other files that `deploy` sources
+
+# chosen KEY: prints the value from the host's settings or, before the first run, from those that were sent.
+chosen() { if [ -r "$settings" ]; then setting "$1"; else settings=$received/settings setting "$1"; fi; }
 
 # change KEY VALUE: updates the setting if it differs.
 change() {
     [ "$(setting "$1")" = "$2" ] || {
-        of_stack set_setting "$1" "$2"
+        set_setting "$1" "$2"
         say "$1=$2"
     }
 }
@@ -43,11 +45,11 @@ choose_parts() {
 # public_ports: an existing web server keeps ports 80 and 443, and can forward to the gateway.
 public_ports() {
     local pair port
-    of_stack profile tls || return 0
+    profile tls || return 0
     for pair in PUBLIC_HTTP_PORT=80 PUBLIC_HTTPS_PORT=443; do
-        port=$(port "${pair%%=*}" "${pair#*=}")
+        port=$(setting_or "${pair%%=*}" "${pair#*=}")
         if taken "$port" && ! ours "$port"; then
-            say "port $port is taken by $(ss -Hltnp "sport = :$port" | awk '{print $NF; exit}'): that server must forward $(of_stack public_url) to the gateway"
+            say "port $port is taken by $(ss -Hltnp "sport = :$port" | awk '{print $NF; exit}'): that server must forward $(public_url) to the gateway"
             change COMPOSE_PROFILES "$(setting COMPOSE_PROFILES | tr , '\n' | grep -vx tls | paste -sd ,)"
             return
         fi
@@ -62,28 +64,25 @@ other_ports() {
     done
 }
 
-# old_auth_settings: copies the old Auth's settings into those that are empty.
-old_auth_settings() {
-    local pair value
-    for pair in DISABLE_SIGNUP=DISABLE_SIGNUP ENABLE_EMAIL_SIGNUP=EXTERNAL_EMAIL_ENABLED ENABLE_EMAIL_AUTOCONFIRM=MAILER_AUTOCONFIRM \
-        ENABLE_ANONYMOUS_USERS=EXTERNAL_ANONYMOUS_USERS_ENABLED SITE_URL=SITE_URL ADDITIONAL_REDIRECT_URLS=URI_ALLOW_LIST JWT_EXPIRY=JWT_EXP; do
-        value=$(old_auth "${pair#*=}")
-        if [ -z "$value" ] || [ "$value" = "$(setting "${pair%%=*}")" ]; then continue; fi
-        if [ -z "$(setting "${pair%%=*}")" ]; then
-            change "${pair%%=*}" "$value"
-        else
-            say "warning: ${pair%%=*} is $(setting "${pair%%=*}"), and the old Auth has $value"
-        fi
-    done
+# fit_memory: by default the nodes get half of the memory, which may be more than is free, or less than they need.
+fit_memory() {
+    local half spare
+    half=$(($(memory_mb MemTotal) / 2)) spare=$(spare_memory_mb)
+    [ -z "$(setting NODES_MEMORY_MB)" ] || return 0
+    if [ "$half" -lt "$nodes_min_mb" ] || [ "$spare" -lt "$nodes_min_mb" ]; then
+        change NODES_MEMORY_MB "$nodes_min_mb"
+    elif [ "$spare" -lt "$half" ]; then
+        change NODES_MEMORY_MB "$spare"
+    fi
 }
 
-# first_settings: creates the settings from the operator's file, or from the template and the old server. The file
-# appears only when it is complete.
+# first_settings FILE: creates the settings from the operator's file, if that exists, or from the template. They appear
+# only when they are complete.
 first_settings() {
     local final=$settings
-    local -x settings=$final.new GARDENOS_ENV=$final.new
-    if [ -e "$var/settings" ]; then cp "$var/settings" "$settings"; else cp "$final.example" "$settings"; fi
-    ! moving || old_auth_settings
+    local settings=$final.new
+    if [ -e "$1" ]; then cat "$1"; else cat "$here/../.env.production.example"; fi >"$settings"
+    fit_memory
     [ "$(setting PUBLIC_HOST)" != gardenos.example.org ] || change PUBLIC_HOST "$PUBLIC_HOST"
     change PG_MAJOR "$PG_MAJOR"
     [ "$(setting POSTGRES_IMAGE)" != gardenos/postgres:15 ] || change POSTGRES_IMAGE "gardenos/postgres:$PG_MAJOR"
@@ -96,10 +95,11 @@ step_settings() {
     if [ "$MODE" = recover ]; then
         unpack_secrets
     elif [ ! -e "$settings" ]; then
-        first_settings
+        first_settings "$var/settings"
     elif [ "$var/settings" -nt "$settings" ]; then
         say "warning: --settings applies to the first run only; make the change in $settings on the host, and run this again"
     fi
+    if moving; then copy_service_settings "$stack/auth.env"; fi
     case $SIGN_UPS in open) change DISABLE_SIGNUP false ;; closed) change DISABLE_SIGNUP true ;; esac
     choose_parts
     public_ports

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Shared paths, messages and settings of the scripts. Sourced, not run.
+# Paths, messages, settings and access to the cluster, for the scripts and for the deployment in ../host. Sourced.
 
 # shellcheck disable=SC2034 # used by the scripts that source this file
 stack=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd -P)
@@ -11,7 +11,11 @@ gardenos_gid=15432
 # --help prints the comment at the top of the script and exits.
 case ${1:-} in -h | --help) sed -n '1d; /^# shellcheck/q; /^#/!q; s/^# \{0,1\}//p' "$0" && exit ;; esac
 
-say() { printf '==> %s\n' "$*"; }
+# shellcheck source=deploy/gardenos-prod/scripts/wait.sh
+source "$stack/scripts/wait.sh"
+
+say() { printf '%s %s\n' "${say_prefix:-==>}" "$*"; }
+warn() { printf 'warning: %s\n' "$*" >&2; }
 
 die() {
     printf 'error: %s\n' "$*" >&2
@@ -26,9 +30,15 @@ need_root() {
 # as in Compose.
 setting() {
     local value
-    value=$(grep -m 1 "^$1=" "$settings") || return 0
+    value=$(grep -sm 1 "^$1=" "$settings") || return 0
     without_quotes "${value#*=}"
 }
+
+# setting_or KEY DEFAULT
+setting_or() { setting "$1" | grep . || echo "$2"; }
+
+# plain VALUE: whether Compose and these scripts read the value from the settings exactly as it is written.
+plain() { [[ ! $1 =~ [\"\'\`\\\$] && ! $1 =~ ^[[:space:]] && ! $1 =~ [[:space:]]($|#) && $1 != *$'\n'* ]]; }
 
 without_quotes() {
     if [[ $1 =~ ^\"(.*)\"$ || $1 =~ ^\'(.*)\'$ ]]; then printf '%s' "${BASH_REMATCH[1]}"; else printf '%s' "$1"; fi
@@ -158,21 +168,36 @@ place_dir() {
     chmod "$2" "$1"
 }
 
-# Containers are named gardenos-SERVICE-prod.
-container() { printf 'gardenos-%s-prod' "$1"; }
+# memory_mb MemTotal|MemAvailable
+memory_mb() { awk -v name="$1:" '$1 == name {print int($2 / 1024)}' /proc/meminfo; }
+
+# container SERVICE: prints the container's name. Realtime takes its tenant from the first label.
+container() {
+    [ "$1" != realtime ] || printf realtime-dev.
+    printf 'gardenos-%s-prod' "$1"
+}
+
+etcd_members() { if profile etcd3; then echo 1 2 3; else echo 1; fi; }
+etcd_answers() { docker exec "$(container "etcd-$1")" etcdctl --command-timeout=3s --endpoints=https://127.0.0.1:2379 endpoint health; }
 
 # leader: prints the service name of the node that leads; fails when there is none.
 leader() {
     local n
     for n in 1 2 3; do
-        if docker exec "$(container "postgres-$n")" curl -fsS -o /dev/null --max-time 3 \
-            --cacert /etc/gardenos/certs/ca.crt https://localhost:8008/primary 2>/dev/null; then
+        if rest "$n" /primary >/dev/null 2>&1; then
             printf 'postgres-%s' "$n"
             return
         fi
     done
     return 1
 }
+
+# leader_container: prints the name of the leader's container. A busy leader may miss a request, so this waits.
+leader_container() {
+    local leads
+    wait_until 30 find_leader && container "$leads"
+}
+find_leader() { leads=$(leader); }
 
 # no_leader: exits with the likely cause.
 no_leader() {
@@ -198,11 +223,7 @@ whole() {
 
 # wait_whole SECONDS
 wait_whole() {
-    local begin=$SECONDS
-    until whole; do
-        [ $((SECONDS - begin)) -lt "$1" ] || die "the cluster does not have a leader and two streaming standbys after $1 s; see scripts/compose ps, docker logs gardenos-postgres-N-prod"
-        sleep 1
-    done
+    wait_until "$1" whole || die "the cluster does not have a leader and two streaming standbys after $1 s without progress; see scripts/compose ps, docker logs gardenos-postgres-N-prod"
 }
 
 # poolers: the value of garden.poolers for the stack's PgBouncer, as JSON.
@@ -215,8 +236,21 @@ poolers() {
 # bound KEY: prints the local address for ports that are published with this BIND_ setting.
 bound() { setting "$1" | grep . | grep -vxF 0.0.0.0 || echo 127.0.0.1; }
 
+# deletion_delay: prints the minutes for which a deleted file is kept.
+deletion_delay() {
+    setting_or STORAGE_DELETE_AFTER_MINUTES 60 | grep -xE '[1-9][0-9]{0,8}' ||
+        die "STORAGE_DELETE_AFTER_MINUTES is '$(setting STORAGE_DELETE_AFTER_MINUTES)': expected a whole number, at least 1"
+}
+
 # repository_path: prints the path of the backups in the bucket.
 repository_path() { setting BACKUP_S3_PATH | grep . || echo /gardenos; }
+
+# unused_repository_path: pgBackRest rejects a repository of another cluster, and the bucket's content is never deleted.
+unused_repository_path() {
+    local path
+    path=$(repository_path)
+    echo "${path%-????????T??????Z}-$(date -u +%Y%m%dT%H%M%SZ)"
+}
 
 # recovery_digest: prints a digest of the settings whose saved copy must be current for a recovery.
 recovery_digest() { grep -E '^(BACKUP_(TYPE|S3_|CIPHER)|STORAGE_S3_|PG_MAJOR|JWT_SECRET|POSTGRES_PASSWORD)' "$settings" | sha256sum; }
@@ -238,7 +272,7 @@ apply_passwords() {
             printf "alter role %s password :'password_%s';\n" "$role" "$role"
         done
         # These roles exist only after developer-settings has run.
-        for role in developer developer_rw; do
+        for role in developer developer_rw developer_full; do
             printf "\\\\set password_developer '%s'\n" "$(setting "${role^^}_PASSWORD")"
             printf '%s\n' "select format('alter role %I password %L', rolname, :'password_developer')" \
                 "from pg_roles where rolname = 'gardenos_$role' \\gexec"

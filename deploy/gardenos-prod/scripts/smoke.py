@@ -180,7 +180,20 @@ class Smoke:
         self.request("POST", "/storage/v1/bucket", {"id": BUCKET, "name": BUCKET})
         self.request("POST", path, PNG, headers={"Content-Type": "image/png"})
         expect(self.request("GET", path) == PNG, "the downloaded file differs from the uploaded file")
+        self.check_overwrite(path)
         return "uploads and downloads a file" + (self.old_file() if self.options.old_file else "")
+
+    def check_overwrite(self, path: str) -> None:
+        """The delay of deletions depends on Storage's internals, which another version may change."""
+        risk = "so a change of leader during an overwrite can destroy the file"
+        if os.environ["STORAGE_S3_ENDPOINT"]:
+            print(f"    warning: deletions in S3 are not delayed, {risk}; enable the bucket's versioning", flush=True)
+            return
+        version = self.sql(f"select version from storage.objects where bucket_id = '{BUCKET}'")
+        self.request("POST", path, PNG, headers={"Content-Type": "image/png", "x-upsert": "true"})
+        script = 'cd "$FILE_STORAGE_BACKEND_PATH" && grep -rqsF "$0" deletions && find "$GLOBAL_S3_BUCKET/$TENANT_ID/$1" -type f | grep -qF "$0"'
+        if subprocess.run(["docker", "exec", self.options.storage, "sh", "-c", script, version, BUCKET], check=False).returncode:
+            print(f"    warning: the deletions of this version of Storage are not delayed, {risk}; see STORAGE_IMAGE and NODE_OPTIONS", flush=True)
 
     def old_file(self) -> str:
         """Tries several files, because the old server may have lost some itself."""
@@ -259,11 +272,11 @@ def failed_services(smoke: Smoke, services: list[str], wait_s: float) -> list[st
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="smoke", usage="see scripts/smoke --help")
-    for name in ("--leader", "--services", "--gateway"):
+    for name in ("--leader", "--storage", "--services", "--gateway"):
         parser.add_argument(name, required=True)
     for name in ("--fire-triggers", "--old-file"):
         parser.add_argument(name, action="store_true")
-    parser.add_argument("--wait", type=float, default=90)
+    parser.add_argument("--wait", type=float, required=True)
     options = parser.parse_args()
     # The keys must not pass through a proxy of the environment.
     os.environ["no_proxy"] = "*"

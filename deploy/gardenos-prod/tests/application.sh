@@ -26,6 +26,7 @@ official_client_checks() {
     official_client
     in_new crm "$application_sql"
     with_setting POSTGRES_DB crm official_client_works || die "the official client does not work with the gateway"
+    with_setting POSTGRES_DB crm with_services /usr/bin/python3 "$stack/tests/interrupted.py" "$stack" "$work/new" || die "a lost connection harms users"
     configure
 }
 

@@ -83,15 +83,19 @@ data_checks() {
 restored() {
     local right files=$stack
     docker_here
-    WITHOUT_OLD=no LEAVE_OUT=citext OLD_DATABASE=postgres image=none
-    # shellcheck source=deploy/gardenos-prod/host/lib.sh
-    source "$project/deploy/gardenos-prod/host/lib.sh"
+    WITHOUT_OLD=no LEAVE_OUT=citext,_supabase image=none
+    # shellcheck source=deploy/gardenos-prod/scripts/lib.sh
+    source "$project/deploy/gardenos-prod/scripts/lib.sh"
+    # shellcheck source=deploy/gardenos-prod/host/old.sh
+    source "$project/deploy/gardenos-prod/host/old.sh"
     # shellcheck source=deploy/gardenos-prod/host/data.sh
     source "$project/deploy/gardenos-prod/host/data.sh"
-    # shellcheck source=deploy/gardenos-prod/host/stack.sh
-    source "$project/deploy/gardenos-prod/host/stack.sh"
     # shellcheck source=deploy/gardenos-prod/host/settings.sh
     source "$project/deploy/gardenos-prod/host/settings.sh"
+    # shellcheck source=deploy/gardenos-prod/host/changes.sh
+    source "$project/deploy/gardenos-prod/host/changes.sh"
+    # shellcheck source=deploy/gardenos-prod/host/cutover.sh
+    source "$project/deploy/gardenos-prod/host/cutover.sh"
     old() { as_postgres old env PGUSER=supabase_admin "PGOPTIONS=$old_options" "$@"; }
     var=$work/var stack=$files settings=$work/settings.data
     echo POSTGRES_DB=crm >"$settings"
@@ -99,6 +103,12 @@ restored() {
     [ "$(application_database)" = crm ] || die "Supabase's services do not use the database that has Auth's users"
     [ "$(LEAVE_OUT='' missing_extensions 'uuid-ossp plpgsql pgcrypto pg_stat_statements')" = citext ] || die "an extension that the new servers lack is not noticed"
     dump_old "$var/final" >"$work/dump.log"
+    ! grep -x _supabase "$var/final/databases" || die "the database of analytics cannot be left out"
+    old_sql crm "create schema cron; create table cron.job as select 7 as jobid, 'select masks.http_post()' as command"
+    for right in 'the pg_cron job 7 fails' 'sales.announce() fails, because it uses masks.http_post, and so do writes to sales.leads' 'the webhook tell' 'the view public.signed is'; do
+        reports "$right" database_changes
+    done
+    old_sql crm 'drop table cron.job; drop schema cron'
     need_empty new
     restore_all new "$var/final" >/dev/null
     compare_all new "$var/final" locked >"$work/compare.log"
@@ -132,6 +142,31 @@ restored() {
         alter default privileges in schema public grant all on sequences to anon, authenticated'
     echo "    moved to PostgreSQL $(in_new crm 'show server_version' | cut -d . -f 1), $(tail -n 1 "$work/compare.log" | cut -c 5-)"
     [ "$copy" = new ] || damage_is_found
+    [ "$copy" != new ] || cutover_ends_all_writes
+}
+
+writes_as_postgrest() { old_sql crm "begin read write; insert into sales.writes(who) values ('late'); commit" 2>/dev/null; }
+a_write_waits() { [ -n "$(old_admin 'select pid from pg_locks where not granted')" ]; }
+
+# shellcheck disable=SC2317 # the cutover calls these functions
+cutover_ends_all_writes() {
+    local holder input writer
+    done_before() { true; }
+    leader_container() { echo new; }
+    coproc hold
+    holder=$! input=${COPROC[1]}
+    read -r _ <&"${COPROC[0]}"
+    writes_as_postgrest &
+    writer=$!
+    wait_until 60 a_write_waits
+    (step_cutover >/dev/null)
+    exec {input}>&-
+    wait "$holder"
+    ! wait "$writer" || die "a write that waited for the lock commits after the cutover"
+    ! writes_as_postgrest || die "BEGIN READ WRITE commits after the cutover"
+    release_old
+    writes_as_postgrest || die "the rollback does not open the old database"
+    echo "    between the cutover and a rollback, not even a superuser can write"
 }
 
 # Damages the copy as a faulty restore might. The comparison must name each object.

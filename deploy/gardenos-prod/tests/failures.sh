@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Checks of deploy/gardenos-prod/test that need no container: what a failed deployment does and reports. Sourced.
+# Checks of deploy/gardenos-prod/test that need no container: the deployment on a slow, small or failing host. Sourced.
 # shellcheck disable=SC2154,SC2016 # project, work and stack are set by the test; for the inner shells
 
 failure_checks() {
@@ -8,6 +8,12 @@ failure_checks() {
     names_missing_primary
     names_stopped_nodes
     drops_misspelt_extension
+    waits_while_there_is_progress
+    counts_available_memory
+    replaces_sources
+    names_wrong_architecture
+    ignores_unfinished_uploads
+    copies_service_settings
     echo "    a failed deployment unlocks the old database first, and errors name their cause"
 }
 
@@ -19,29 +25,50 @@ reports() {
 }
 
 # on_mock_host SCRIPT: runs it with the functions of the deployment's steps.
-on_mock_host() { bash -euo pipefail -c 'source "$0/host/lib.sh"; source "$0/host/stack.sh"; eval "$1"' "$stack" "$1"; }
+on_mock_host() {
+    bash -euo pipefail -c 'for file in "$0"/scripts/lib.sh "$0"/host/*.sh; do var=$2; source "$file"; done
+        received=$var/received base=$var/base settings=$var/settings state=$var/state; eval "$1"' "$stack" "$1" "$(mktemp -d -p "$work")"
+}
 
 # Stopping the new stack can take minutes, during which applications must be able to write.
 unlocks_first() {
-    local dir=$work/failing-host
-    mkdir "$dir"
-    cat >"$dir/ssh" <<'END'
-#!/bin/bash
-case ${*: -1} in
-    -s) cat >/dev/null && printf 'PG_MAJOR=15\nBUILD=no\n' ;;
-    *'step session') echo yours && cat >/dev/null ;;
-    *'step hold') echo held && cat >/dev/null && echo unlocked >>"${0%/*}/events" ;;
-    *'step close') echo stopped >>"${0%/*}/events" ;;
-    *'step pending') echo cutover ;;
-    *'step supabase' | grep*) exit 1 ;;
-    *) cat >/dev/null ;;
-esac
-END
-    chmod 755 "$dir/ssh"
-    ! PATH=$dir:$PATH XDG_CONFIG_HOME=$dir "$project/deploy/deploy-gardenos-prod-to-hetzner.sh" --backup-dir "$dir" host.invalid \
-        >"$dir/log" 2>&1 </dev/null || die "a deployment with a failed step succeeds"
-    [ "$(paste -sd ' ' "$dir/events")" = 'unlocked stopped' ] || die "the old database stays locked while the new stack stops"
-    reports 'released the locks on the old database after' cat "$dir/log"
+    reports $'unlocked\nstopped' on_mock_host 'WITHOUT_OLD=yes; close() { echo stopped; }
+        exec 6>"$var/hold.lock"; flock 6; { sleep 1; echo unlocked; } & exec 6>&-; after_failure etcd'
+}
+
+# Each attempt takes ten seconds of the shell's clock, and the twentieth succeeds.
+waits_while_there_is_progress() {
+    local wait='n=0; sleep() { SECONDS=$((SECONDS + 10)); }; ready() { [ $((++n)) = 20 ]; }; slowdown() { echo "${load:-1}"; }
+        docker() { case $1 in ps) echo node starting ;; logs) echo "attempt $n has failed" ;; exec) echo $((n * ${growth:-0})) ;; esac; }; until_true 60 ready ready'
+    reports 'timed out' on_mock_host "$wait"
+    reports 'ready: after' on_mock_host "growth=1; $wait"
+    reports 'ready: after' on_mock_host "load=15; $wait"
+}
+
+counts_available_memory() {
+    local host='MODE=deploy WITHOUT_SUPABASE=no; memory_mb() { if [ "$1" = MemTotal ]; then echo 7800; else echo "$free"; fi; }'
+    reports '1352 MB too little' on_mock_host "$host; free=3000; check_memory"
+    reports 'NODES_MEMORY_MB=2952' on_mock_host "$host"'; free=5000; touch "$settings"; fit_memory'
+    reports 'bad=0' on_mock_host "$host"'; free=3000; mkdir "$received"; echo NODES_MEMORY_MB=2304 >"$received/settings"; check_memory; echo "bad=$bad"'
+}
+
+replaces_sources() {
+    reports 'sources: new.rs.' on_mock_host 'BUILD=yes MODE=deploy; mkdir -p "$received" "$base/proto"; cd "$received"
+        mkdir -p "${sources[@]}" deploy/{gardenos-prod,monitoring,Dockerfile,docker}; touch "$base/proto/deleted.rs" proto/new.rs
+        install_files; echo "sources: $(find "$base/proto" -type f -mtime 0 -printf %f)."'
+}
+
+names_wrong_architecture() {
+    reports '--platform linux/amd64' on_mock_host 'docker() { if [ "$1" = image ]; then echo arm64; else echo amd64; fi; }; check_image node'
+}
+
+ignores_unfinished_uploads() { reports /stub/stub on_mock_host 'mkdir -p "$var"/{stub/stub,multiparts/1}; tenant "$var"'; }
+
+# The settings file cannot hold the password, and the operator's own value wins.
+copies_service_settings() {
+    reports "SITE_URL=mine PGRST_DB_SCHEMAS=sales SMTP_HOST=smtp.example.org GOTRUE_SMTP_PASS='a\$b' GOTRUE_EXTERNAL_GOOGLE_SECRET='c d'." on_mock_host '
+        docker() { printf "%s\0" PGRST_DB_SCHEMAS=sales GOTRUE_{SITE_URL=old,SMTP_HOST=smtp.example.org,SMTP_PASS=a\$b,JWT_SECRET=old,EXTERNAL_GOOGLE_{SECRET="c d",REDIRECT_URI=old}}; }
+        echo SITE_URL=mine >"$settings"; copy_service_settings "$var/auth.env"; echo "$(cat "$settings" "$var/auth.env" | paste -sd " ")."'
 }
 
 # The second container appears while the first one stops.
@@ -53,7 +80,7 @@ stops_late_containers() {
 }
 
 names_missing_primary() {
-    local mocks='until_true() { exit 1; }; of_stack() { echo auth; }; copy_files() { :; }; up() { :; }; WITHOUT_SUPABASE=no'
+    local mocks='until_true() { exit 1; }; supabase_services() { echo auth; }; copy_files() { :; }; up() { :; }; WITHOUT_SUPABASE=no'
     reports 'the new cluster accepts no writes' on_mock_host "$mocks; writable() { false; }; step_supabase"
     reports 'scripts/compose logs auth' on_mock_host "$mocks; writable() { true; }; step_supabase"
 }

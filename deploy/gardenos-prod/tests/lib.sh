@@ -6,6 +6,8 @@
 source "$project/deploy/lib/docker.sh"
 # shellcheck source=deploy/gardenos-prod/tests/s3.sh
 source "$project/deploy/gardenos-prod/tests/s3.sh"
+# shellcheck source=deploy/gardenos-prod/tests/laptop.sh
+source "$project/deploy/gardenos-prod/tests/laptop.sh"
 
 # Only one production stack at a time on a host: its container names and ports are fixed.
 take_turn() {
@@ -18,7 +20,8 @@ install_tools() {
     command -v docker >/dev/null || die "no docker: this test needs an engine"
     docker info >/dev/null 2>&1 || die "the Docker engine does not answer"
     install_missing docker-compose=/usr/bin/docker-compose debootstrap=/usr/sbin/debootstrap \
-        openssl=/usr/bin/openssl curl=/usr/bin/curl haproxy=/usr/sbin/haproxy \
+        openssl=/usr/bin/openssl curl=/usr/bin/curl haproxy=/usr/sbin/haproxy nodejs=node iptables=iptables \
+        python3-jinja2=/usr/lib/python3/dist-packages/jinja2 \
         postgresql-15-wal2json=/usr/lib/postgresql/15/lib/wal2json.so python3-websocket=/usr/lib/python3/dist-packages/websocket
     mkdir -p "$cache"
     if [ ! -x "$cache/bin/hadolint" ]; then
@@ -57,25 +60,22 @@ unpacked() {
     printf '%s' "$dir/usr/bin"
 }
 
-# Use prebuilt programs and only Debian's packages. A single extension keeps the build short.
-build_arguments=(--build-arg RUST_IMAGE=debian:bookworm-slim --build-arg PGDG=no --build-arg EXTENSIONS=hypopg)
-images() {
-    local target tag
-    "$project/deploy/systemd/put-programs" "$built" "$project/deploy/prebuilt"
-    for target in etcd=etcd:1 haproxy=haproxy:1 pgbouncer=pgbouncer:1 slim=agent:1 full=postgres:15; do
-        tag=gardenos/${target#*=}
-        docker build "${build_arguments[@]}" -f "$project/deploy/Dockerfile" \
-            --target "${target%=*}" -t "$tag" "$project" >"$work/build-${target%=*}.log" 2>&1 ||
-            { tail -n 30 "$work/build-${target%=*}.log" && die "cannot build $tag"; }
-        printf '    %-22s %s\n' "$tag" "$(docker image inspect -f '{{.Size}}' "$tag" | awk '{printf "%d MB", $1 / 1e6}')"
-    done
+# The only build argument that differs from the default, so that the tests need no archive but Debian's.
+build_arguments=PGDG=no
+
+# build_images BUILD_ARGUMENTS OPTIONS...: as a deployment does.
+build_images() {
+    echo "BUILD_ARGUMENTS=$1" >"$work/build.env"
+    GARDENOS_ENV=$work/build.env "$project/deploy/gardenos-prod/scripts/build-images" --programs "$built" "${@:2}" >"$work/build.log" 2>&1 ||
+        { tail -n 30 "$work/build.log" && die "cannot build the images"; }
 }
+
+images() { build_images "$build_arguments" etcd haproxy pgbouncer slim full; }
 
 # A node with PostgreSQL 17, from the next Debian release.
 image_of_17() {
     base_image trixie
-    docker build -q --build-arg BASE_IMAGE=debian:trixie-slim "${build_arguments[@]}" --build-arg PG_MAJOR=17 \
-        -f "$project/deploy/Dockerfile" --target full -t gardenos/postgres:17 "$project" >/dev/null
+    build_images "$build_arguments,BASE_IMAGE=debian:trixie-slim" --major 17 full
 }
 
 # stand_ins: prints the names of Supabase's images, and creates a stand-in under each name unless the real image is
@@ -117,7 +117,7 @@ copy_stack() {
     stack=$work/deploy/gardenos-prod
     mkdir -p "$work/deploy"
     cp -a "$project/deploy/gardenos-prod" "$project/deploy/monitoring" "$work/deploy/"
-    rm -rf "$stack/runtime" "$stack/certs" "$stack/.env.production"
+    rm -rf "$stack/runtime" "$stack/certs" "$stack/.env.production" "$stack/auth.env"
     cp "$stack/.env.production.example" "$stack/.env.production"
     # Small nodes; and one volume on a disk of its own that can be filled.
     sed -i 's/^NODES_MEMORY_MB=.*/NODES_MEMORY_MB=3000/; s/^COMPOSE_PROFILES=.*/COMPOSE_PROFILES=etcd3/

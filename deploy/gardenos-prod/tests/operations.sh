@@ -163,7 +163,7 @@ rotate_secrets() {
     psql -XAtq "$(dsn 5000 gardenos_monitor MONITOR_PASSWORD)" -c 'select 1' >/dev/null
 }
 
-# Upgrades from 15 to 17 (from the next Debian release), rolls back, and upgrades again.
+# Upgrades from 15 to 17 (from the next Debian release) with backups in S3, rolls back, and upgrades again with local backups.
 major_upgrade() {
     image_of_17
     # With a service that needs a healthy HAProxy.
@@ -180,6 +180,8 @@ major_upgrade() {
     sql 5000 "create role moved; grant anon to moved granted by supabase_admin; grant all on all functions in schema extensions to moved"
     sql 5000 "create extension pg_cron schema extensions; select cron.schedule('0 3 1 1 *', 'select 1')" >/dev/null
     upgrade_is_tried_first
+    use_s3
+    "$stack/scripts/backup" check >"$work/backup.log"
     upgraded
     sql 5000 "create table of_17()"
     "$stack/scripts/upgrade-major" --back 2>&1 | sed 's/^/    /'
@@ -187,6 +189,8 @@ major_upgrade() {
     [[ $(sql 5000 'show server_version') == 15.* ]] || die "not the old version"
     [ -z "$(sql 5000 "select to_regclass('of_17')")" ] || die "not the old data"
     none_lost
+    "$stack/scripts/backup" check >"$work/backup.log" || die "the old version does not return to its repository in S3"
+    settings_are BACKUP_TYPE=local
     upgraded
     "$stack/scripts/upgrade-major" --done | sed 's/^/    /'
     docker exec gardenos-postgres-1-prod gardenctl switchover gardenos --force >/dev/null

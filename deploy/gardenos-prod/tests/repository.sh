@@ -35,13 +35,19 @@ backups() {
     sql 5000 "drop table pitr"
 }
 
-# Repeats the backup test with an S3 server whose certificate is from the stack's CA, then returns to the volume.
-backups_s3() {
-    local key objects
+# use_s3: an S3 server whose certificate is from the stack's CA.
+use_s3() {
+    local key
     key=$(openssl rand -hex 20)
     start_s3 "$stack/certs/ca" --network gardenos-test_database --network-alias s3.gardenos.test
     settings_are BACKUP_TYPE=s3 BACKUP_S3_ENDPOINT=s3.gardenos.test:9000 BACKUP_S3_REGION=us-east-1 BACKUP_S3_BUCKET=gardenos-backups \
         "BACKUP_S3_KEY=${key:0:20}" "BACKUP_S3_KEY_SECRET=$key" BACKUP_S3_CA_FILE=/etc/gardenos/certs/ca.crt
+}
+
+# Repeats the backup test with S3, then returns to the volume.
+backups_s3() {
+    local objects
+    use_s3
     objects=$(objects_in_s3)
     [ "$objects" = 0 ] || die "the bucket is not empty"
     in_volume >"$work/volume.before"
@@ -90,6 +96,12 @@ alerts() {
     bash -c 'source "$0/scripts/lib.sh" && recovery_digest' "$stack" >"$stack/runtime/saved-secrets"
     with_setting BACKUP_S3_BUCKET another watch_sends 1 'the secrets that are saved for a recovery are out of date'
     watch_sends 0 /beat
+    docker stop gardenos-{postgres,etcd}-3-prod >/dev/null
+    watch_sends 1 'etcd-3 is not healthy,the cluster does not have a leader and two streaming standbys'
+    docker start gardenos-{postgres,etcd}-3-prod >/dev/null
+    wait_for 120 "the cluster is healthy again" whole
+    docker exec gardenos-postgres-1-prod bash -c 'for _ in {1..200}; do exec {session}<>/dev/tcp/haproxy/5000; done' 2>/dev/null || true
+    watch_sends 1 'haproxy has rejected clients that exceeded its limits'
     kill "${clients["inbox"]}"
     unset 'clients["inbox"]'
     settings_are SMTP_HOST= ALERT_EMAIL= HEARTBEAT_URL=

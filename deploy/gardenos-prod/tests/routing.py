@@ -17,7 +17,7 @@ import tempfile
 import threading
 import time
 
-from loopback import haproxy, port
+from loopback import haproxy, port, rejected_addresses
 
 stack = pathlib.Path(sys.argv[1])
 SSL_REQUEST = bytes.fromhex("0000000804d2162f")
@@ -113,9 +113,30 @@ def check_restart(node, primary):
     node.handshake_delay = 0
 
 
+def check_limits(primary: Node) -> None:
+    """The services reconnect rapidly, as during a failover, and an application opens too many sessions."""
+    def connects(number: str) -> bool:
+        with contextlib.suppress(ConnectionError), socket.create_connection(("127.0.0.1", port(number)), 30, ("127.0.0.20", 0)) as connection:
+            connection.sendall(SSL_REQUEST)
+            return connection.recv(64).decode() == primary.name
+        return False
+
+    for name in ("auth/auth.env", "rest/db-uri", "env/storage.env"):
+        number = re.search(r"@haproxy:(\d+)", (stack / "runtime" / name).read_text())[1]
+        if not all(connects(number) for _ in range(300)) or rejected_addresses():
+            sys.exit(f"the limits reject the stack's own services ({name})")
+    with contextlib.ExitStack() as sessions:
+        for _ in range(200):
+            with contextlib.suppress(ConnectionError):
+                sessions.enter_context(socket.create_connection(("127.0.0.1", port("5000")), 30, ("127.0.0.20", 0)))
+        if connects("5000") or not rejected_addresses():
+            sys.exit("an application beyond the limits is not rejected, or scripts/watch cannot see that")
+
+
 def check(first, second, third):
     first.primary = True
     settles_on(first.name, "port 5000 does not reach the primary")
+    check_limits(first)
     check_restart(second, first)
     # As on an overloaded host: longer than the interval of the check.
     first.handshake_delay = 0.7

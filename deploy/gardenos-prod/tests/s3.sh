@@ -15,7 +15,7 @@ start_s3() {
     fi
     printf 'FROM debian:bookworm-slim\nRUN apt-get update && apt-get install -y --no-install-recommends curl haproxy python3\n' |
         docker build -q -t gardenos/test-s3:1 - >"$work/build-s3.log" 2>&1
-    mkdir "$certs"
+    mkdir -p "$certs"
     docker run --detach --name "$s3" "${@:2}" \
         --volume "$cache/s3:/s3:ro" --volume "$certs:/certs:ro" --env PYTHONPATH=/s3 --env PYTHONDONTWRITEBYTECODE=1 \
         --env S3_IGNORE_SUBDOMAIN_BUCKETNAME=true gardenos/test-s3:1 \

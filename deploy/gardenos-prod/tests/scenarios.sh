@@ -19,7 +19,7 @@ nothing_public() {
         ! (exec 3<>"/dev/tcp/$address/$port") 2>/dev/null || die "port $port is public before the cutover"
     done
 }
-nothing_writable() { [ "$(inside docker ps --format '{{.Names}}' </dev/null | grep -vc -- -etcd-)" = 0 ]; }
+nothing_writable() { [ "$(inside docker ps --filter name=gardenos- --format '{{.Names}}' </dev/null | grep -vc -- -etcd-)" = 0 ]; }
 
 rehearsal() {
     local pid before=$writes
@@ -91,6 +91,35 @@ update() {
     echo "    one node at a time was replaced, the changed setting applies, and the stack was verified again"
 }
 
+# A stack of the last release, with its agent. That release cannot move the domain, and stumbles over the unfinished upload.
+deploy_last_release() {
+    local image dir=$work/released
+    mkdir -p "$dir/image"
+    git -C "$project" archive 9e67598 deploy | tar -C "$dir" -x
+    cp "$(released_agent 9e67598)/garden-agent" "$dir/image"
+    image=$(docker image inspect -f '{{.Id}}' gardenos/postgres:15)
+    printf 'FROM gardenos/postgres:15\nCOPY garden-agent /usr/local/bin/\n' | docker build -q -t gardenos/postgres:15 -f - "$dir/image" >/dev/null 2>&1
+    docker save "${names[@]}" -o "$dir/images.tar"
+    docker tag "$image" gardenos/postgres:15
+    old_sql crm 'alter domain masks.method drop constraint method_check'
+    inside rm -r /srv/supabase/volumes/storage/multiparts
+    script=$dir/deploy/deploy-gardenos-prod-to-hetzner.sh succeeds deploy --images "$dir/images.tar"
+}
+
+earlier_release() {
+    say "a deployment over one of the last release"
+    start_old_server
+    deploy_last_release
+    (old_takes_writes lost) || die "that release has closed the old database, so this test proves nothing"
+    update
+    expect_said '^warning: the old database was changed after the cutover.*: sales.writes '
+    ! old_takes_writes closed || die "the old database still accepts writes"
+    inside test ! -e /opt/gardenos-prod/host/step || die "a file of the last release remains"
+    same_data
+    succeeds "$script" --rollback --yes
+    old_sql crm 'create table after_rollback()'
+}
+
 # api PATH [CURL OPTIONS]: a request to the public address, with the CA and the key that the first server had.
 api() { curl -sS --fail-with-body --max-time 20 --cacert "$work/ca.crt" --connect-to "::$address:" -H "apikey: $service_key" "${@:2}" "https://gardenos-host$1"; }
 
@@ -113,7 +142,8 @@ recovery() {
     echo "    deleted at $(date -u +%T)"
     keys_in_s3 >"$work/bucket.before"
     # Docker would give the new host the address of the lost one.
-    docker run --detach --rm --name "$host-address" debian:bookworm-slim sleep 300 >/dev/null
+    docker run --detach --rm --name "$host-address" debian:bookworm-slim sleep 3000 >/dev/null
+    use_debian 13
     start_host
     docker rm -f "$host-address" >/dev/null
     # Only the base image and Supabase's images are sent: the server builds the others.
@@ -134,31 +164,35 @@ recovery() {
 
 # An old Supabase in containers, as its own Compose file names them, with PostgreSQL 17.
 old_supabase_in_containers() {
-    inside sh -c 'service postgresql stop && apt-get install -qqy --no-install-recommends docker.io' >"$work/apt.log" 2>&1 </dev/null
+    inside sh -c 'service postgresql stop && apt-get install -qqy docker.io' >"$work/apt.log" 2>&1 </dev/null
     wait_until 60 "Docker starts" inside sh -c 'docker info >/dev/null 2>&1'
     image_of_17
     docker save gardenos/postgres:17 "${names[@]:1}" | inside docker load -q >/dev/null
     inside bash -e >/dev/null <<'END'
 docker run --detach --name supabase-db --no-healthcheck --entrypoint sh gardenos/postgres:17 -c '[ -d data/old ] || initdb -U supabase_admin -A trust data/old; exec postgres -D data/old'
-for file in /usr/share/postgresql/15/extension/pgjwt*; do docker cp "$file" supabase-db:/usr/share/postgresql/17/extension/; done
-docker create --name supabase-auth --env GOTRUE_DISABLE_SIGNUP=true --env GOTRUE_SITE_URL=https://crm.example.org gardenos/postgres:17
+for file in /usr/share/postgresql/17/extension/pgjwt*; do docker cp "$file" supabase-db:/usr/share/postgresql/17/extension/; done
+docker create --name supabase-auth --env GOTRUE_DISABLE_SIGNUP=true --env GOTRUE_SITE_URL=https://crm.example.org \
+    --env GOTRUE_EXTERNAL_GOOGLE_ENABLED=true --env GOTRUE_EXTERNAL_GOOGLE_CLIENT_ID=crm gardenos/postgres:17
 docker create --name supabase-storage --volume /srv/supabase/volumes/storage:/var/lib/storage gardenos/postgres:17
 END
     wait_until 120 "the old server starts" inside docker exec supabase-db pg_isready -q
     inside docker exec -i supabase-db psql -U supabase_admin -d postgres -XAtq -v ON_ERROR_STOP=1 <"$project/deploy/gardenos-prod/tests/host/old.sql" >/dev/null
 }
 
-# The three steps with default settings. The only question, on a terminal, is that about the missing extension.
+# The three steps with default settings. The only question, on a terminal, follows the list of changes.
 only_the_host() {
     local url
     say "a deployment that is given only the host"
     rm -rf "$XDG_CONFIG_HOME" "$work/app"
     mkdir "$work/app"
+    use_debian 13
     start_host
     old_supabase_in_containers
     allow_nested_limits
     (cd "$work/app" && succeeds bash -c 'echo yes | script -qec "$0 --ssh-config $1 gardenos-host" /dev/null' "$script" "$work/ssh_config")
     [ "$(host_setting PG_MAJOR) $(host_setting SITE_URL)" = '17 https://crm.example.org' ] || die "the old server's version and settings were not detected"
+    expect_said 'google fails until you register https://gardenos-host/auth/v1/callback'
+    inside grep -qx 'GOTRUE_EXTERNAL_GOOGLE_REDIRECT_URI=https://gardenos-host/auth/v1/callback' /opt/gardenos-prod/runtime/auth/auth.env || die "the login with Google is lost"
     old_users_go_on
     echo SUPABASE_SERVICE_ROLE_KEY=of-the-old-server >"$work/app/.env.local"
     (cd "$work/app" && succeeds "$setup_script")
@@ -166,7 +200,7 @@ only_the_host() {
     expect_said '^warning: SUPABASE_SERVICE_ROLE_KEY'
     url=$(grep '_URL=' "$work/app/.env.local")
     (cd "$work/app" && succeeds "$setup_script" --service-key)
-    ! said '^warning' || die "the current service key gets a warning"
+    ! said '^warning: SUPABASE_SERVICE' || die "the current service key gets a warning"
     [ "$url" = "$(grep '_URL=' "$work/app/.env.local")" ] || die "a second set-up changes the tunnel's ports"
     [ "$(as_developer DATABASE_URL 'select count(*) from sales.orders')" = 20000 ] || die "the tunnel does not reach the database"
     curl -fsS -o /dev/null -H "apikey: $(sed -n 's/^SUPABASE_SERVICE_ROLE_KEY=//p' "$work/app/.env.local")" \

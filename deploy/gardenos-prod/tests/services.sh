@@ -24,8 +24,8 @@ supabase() {
     local service
     supabase_up
     # Compose must also work without scripts/compose.
-    (cd "$stack" && docker-compose ps) | grep -c '(healthy)' | sed 's/$/ healthy containers in docker-compose ps/; s/^/    /'
-    (cd "$stack" && docker-compose logs rest) | grep -q 'stands in for rest' || die "docker-compose logs shows nothing"
+    (cd "$stack" && "${GARDENOS_COMPOSE:-docker-compose}" ps) | grep -c '(healthy)' | sed 's/$/ healthy containers in docker-compose ps/; s/^/    /'
+    (cd "$stack" && "${GARDENOS_COMPOSE:-docker-compose}" logs rest) | grep -q 'stands in for rest' || die "docker-compose logs shows nothing"
     for service in "${services[@]}"; do
         [ "$(docker inspect -f '{{.RestartCount}}' "$(service_container "$service")")" = 0 ] ||
             die "$service was started before port 5000 took writes"
@@ -34,6 +34,7 @@ supabase() {
     through_gateway "$(secret ANON_KEY)" "$(secret SERVICE_ROLE_KEY)"
     sign_up
     uploaded_files
+    backup_beside_uploads
     docker exec gardenos-postgres-1-prod gardenctl switchover gardenos --force >/dev/null
     wait_for 30 "the gateway's answers are the same after a switchover" through_gateway "$(secret ANON_KEY)" "$(secret SERVICE_ROLE_KEY)"
     wait_for 60 "the cluster is healthy" whole

@@ -46,6 +46,7 @@ mistakes_checks() {
     refused ALERT_EMAIL owner@example.org
     refused BACKUP_S3_PATH gardenos/
     refused BACKUP_OVERDUE_HOURS 1d
+    refused STORAGE_DELETE_AFTER_MINUTES 0
     refused PUBLIC_HOST https://crm.example.com
     warned SITE_URL localhost:3000
     warned SMTP_USER somebody
@@ -63,12 +64,12 @@ option_checks() {
     local command
     for command in 'deploy-gardenos-prod-to-hetzner.sh --backup-dir --rehearse' 'setup-local-for-hetzner-gardenos.sh --env --read-write'; do
         # shellcheck disable=SC2086 # a command and its options
-        [[ $(XDG_CONFIG_HOME=$work "$project"/deploy/$command 2>&1) == *'needs a value' ]] || die "an option is taken for a value: $command"
+        [[ $(XDG_CONFIG_HOME=$work "$work"/$command 2>&1) == *'needs a value' ]] || die "an option is taken for a value: $command"
     done
 }
 
 settings_checks() {
-    "$stack/scripts/compute-parameters" >/dev/null
+    DOCKER_HOST=unix://$work/stopped "$stack/scripts/compute-parameters" >/dev/null || die "the parameters need a running Docker engine"
     [ "$(stat -c %a "$stack/runtime")" = 700 ] || die "every user of the host can read the secrets in runtime/"
     refused POSTGRES_PASSWORD 'a"b'
     refused AUTHENTICATOR_PASSWORD 'p@ss/w#rd'
@@ -82,6 +83,15 @@ settings_checks() {
     mistakes_checks
     option_checks
     echo "    settings: invalid values are rejected, and the error names the key"
+}
+
+reload_checks() {
+    local kind pid pids=()
+    for kind in stack example ansible; do
+        unshare --net /usr/bin/python3 "$stack/tests/reload.py" "$project" "$stack" "$kind" &
+        pids+=($!)
+    done
+    for pid in "${pids[@]}"; do wait "$pid"; done
 }
 
 gateway_checks() {
@@ -143,15 +153,16 @@ developer_machine() {
     rm -rf "$work/app" "$work/port"
     mkdir -p "$bin" "$work/app"
     # shellcheck disable=SC2016 # for the stand-ins' shells
-    printf '#!/bin/bash\ncommand=${*: -1}\nexec bash -c "${command//\\/opt\\/gardenos-prod/%s}"\n' "$stack" >"$bin/ssh"
+    printf '#!/bin/bash\nPATH=%q command=${*: -1}\nexec bash -c "${command//\\/opt\\/gardenos-prod/%s}"\n' "$bin:$PATH" "$stack" >"$bin/ssh"
     printf '#!/bin/bash\n[[ $* != *psql* ]] || cat >/dev/null\n' >"$bin/docker"
     printf '#!/bin/bash\necho f\n' >"$bin/psql"
     chmod 755 "$bin"/*
-    /usr/bin/python3 -c 'import socket, time; s = socket.create_server(("127.0.0.1", 0)); print(s.getsockname()[1], flush=True); time.sleep(60)' >"$work/port" &
+    /usr/bin/python3 -c 'import socket; s = socket.create_server(("127.0.0.1", 0)); s.settimeout(300); print(s.getsockname()[1], flush=True)
+while True: s.accept()[0].close()' >"$work/port" &
     listener=$!
     until [ -s "$work/port" ]; do sleep 0.05; done
     for key in DATABASE_PORT DATABASE_READ_PORT; do set_to "$key" "$(cat "$work/port")"; done
-    PATH=$bin:$PATH "$project/deploy/setup-local-for-hetzner-gardenos.sh" --env "$work/app/.env.local" --database-host 127.0.0.1 \
+    MOCKS=$bin "$setup_script" --env "$work/app/.env.local" --database-host 127.0.0.1 \
         --supabase-url http://127.0.0.1:1 gardenos-host >"$work/developer.log" 2>&1 || status=$?
     kill "$listener"
     for key in DATABASE_PORT DATABASE_READ_PORT; do set_to "$key" ''; done

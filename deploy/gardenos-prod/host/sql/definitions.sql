@@ -18,7 +18,7 @@ catalog(classid, objid, subid, parent, owner, acl, acl_kind, value, expression) 
         where attrelid >= 16384 and attnum > 0 and not attisdropped and relkind in ('r', 'p', 'v', 'm', 'f', 'c')
             and (c.tableoid, c.oid) not in (select classid, objid from members) and reltype not in (select objid from members where classid = 'pg_type'::regclass)
     union all select 'pg_class'::regclass, indexrelid, 0, indrelid, null, null, null, '', pg_get_indexdef(indexrelid) from pg_index where indrelid >= 16384 and indisvalid
-    union all select tableoid, oid, 0, conrelid, null, null, null, '', pg_get_constraintdef(oid) from pg_constraint where oid >= 16384 and contype <> 'n' and conparentid = 0
+    union all select tableoid, oid, 0, coalesce(nullif(conrelid, 0), contypid), null, null, null, '', pg_get_constraintdef(oid) from pg_constraint where oid >= 16384 and contype <> 'n' and conparentid = 0
     union all select tableoid, oid, 0, tgrelid, null, null, null, 'enabled ' || tgenabled::text, pg_get_triggerdef(oid)
         from pg_trigger t where not tgisinternal and coalesce(to_jsonb(t) ->> 'tgparentid', '0') = '0'
     union all select tableoid, oid, 0, ev_class, null, null, null, 'enabled ' || ev_enabled::text, pg_get_ruledef(oid) from pg_rewrite where oid >= 16384 and ev_type <> '1'
@@ -50,7 +50,7 @@ objects as (
         coalesce(l.extname, (select extname from gone where type = 'extension' and gone.oid = c.objid)) as needs
     from catalog c cross join pg_identify_object(classid, objid, subid)
         left join members m on (m.classid, m.objid) = (c.classid, c.objid)
-        left join members p on (p.classid, p.objid) = ('pg_class'::regclass, parent)
+        left join members p on (p.classid, p.objid) = (case type when 'domain constraint' then 'pg_type' else 'pg_class' end::regclass, parent)
         left join (select classid, objid, min(extname) as extname from lost group by 1, 2) l on (l.classid, l.objid) = (c.classid, c.objid)
     where coalesce(schema, '') !~ '^pg_(toast|temp)' and parent not in (select oid from pg_class where relpersistence = 't')
         -- PostgreSQL derives array types, row types and the functions of ranges from other objects.

@@ -1,4 +1,4 @@
--- The beginning of entries.sql and definitions.sql. The variable leave_out has the omitted extensions.
+-- The beginning of entries.sql, changes.sql and definitions.sql. The variable leave_out has the omitted extensions.
 with recursive
 gone as (select oid, extname from pg_extension where extname = any (string_to_array(:'leave_out', ','))),
 members as (

@@ -1,4 +1,4 @@
--- The old server: two databases with objects that a migration could easily lose.
+-- The old server: databases with objects that a migration could easily lose.
 -- As in Supabase, the bootstrap superuser is supabase_admin, who runs this file, and postgres is no superuser.
 create role postgres login createrole createdb;
 create role crm_owner login password 'of-the-old-server-0123456789';
@@ -11,6 +11,7 @@ create table public.ids(id uuid primary key default public.uuid_generate_v4(), a
 insert into public.ids default values;
 grant usage on schema public to "crm readers";
 
+create database _supabase;
 create database crm owner crm_owner;
 alter database crm set work_mem = '8MB';
 \connect crm
@@ -64,8 +65,8 @@ create table auth.users(id uuid primary key, aud text, role text, email text, en
 create table auth.refresh_tokens(id bigserial primary key, token text unique, user_id text, revoked boolean);
 alter table auth.users owner to supabase_auth_admin;
 alter table auth.refresh_tokens owner to supabase_auth_admin;
-insert into auth.users(id, email, encrypted_password, email_confirmed_at)
-    values ('00000000-0000-0000-0000-000000000001', 'of-old@example.org', extensions.crypt('of-old-0123456789', extensions.gen_salt('bf')), now());
+insert into auth.users(id, email, encrypted_password, email_confirmed_at, created_at)
+    values ('00000000-0000-0000-0000-000000000001', 'of-old@example.org', extensions.crypt('of-old-0123456789', extensions.gen_salt('bf')), now(), now());
 create table storage.buckets(id text primary key, name text not null, owner uuid, public boolean default false);
 create table storage.objects(id uuid primary key default gen_random_uuid(), bucket_id text references storage.buckets, name text, owner_id text,
     version text, metadata jsonb, created_at timestamptz default now(), unique (bucket_id, name));
@@ -103,6 +104,14 @@ revoke execute on function extensions.gen_random_bytes from public;
 create schema masks;
 alter extension pgjwt add schema masks;
 alter default privileges in schema masks grant all on tables to crm_owner;
+-- Like pg_net, it has a domain with a constraint, and a function that one of the application's triggers calls.
+create domain masks.method as text check (value in ('get', 'post'));
+create function masks.http_post() returns int language sql as 'select 1';
+alter extension pgjwt add domain masks.method;
+alter extension pgjwt add function masks.http_post;
+create table sales.leads(n int);
+create function sales.announce() returns trigger language plpgsql as $$ begin perform masks.http_post(); return new; end $$;
+create trigger announce after insert on sales.leads for each row execute function sales.announce();
 -- PostgreSQL prints these differently after a restore, or in a later version.
 create table sales.notes(kind varchar(9) check (kind in ('call', 'visit')), n int check (n between 1 and 9 and n <> 5), json json);
 create view sales.calls as select kind, n from sales.notes where kind = 'call' union all select 'none', 0;

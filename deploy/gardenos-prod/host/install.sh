@@ -1,0 +1,31 @@
+# shellcheck shell=bash
+# Installs the files that the operator's machine has sent.
+# shellcheck disable=SC2153,SC2154 # from the other files that `deploy` sources
+
+sources=(Cargo.toml Cargo.lock proto agent chaos-tests deploy/prebuilt deploy/systemd)
+
+# received_archive: prints the files reproducibly, and readable for the containers whatever the operator's umask is.
+received_archive() {
+    local what=(deploy/{gardenos-prod,monitoring,Dockerfile,docker})
+    [ "$BUILD" = no ] || what+=("${sources[@]}")
+    tar -C "$received" --sort=name --mtime=@0 --owner=0 --group=0 --numeric-owner --mode=u+w,go=rX -cf - "${what[@]}"
+}
+
+install_files() {
+    local sum name
+    # In a recovery, the settings were sent only for the check.
+    [ "$MODE" != recover ] || rm -f "$received/settings"
+    for name in settings secrets.tar; do
+        if [ -e "$received/$name" ] && ! cmp -s "$received/$name" "$var/$name"; then mv "$received/$name" "$var/$name"; fi
+    done
+    sum=$(received_archive | sha256sum | cut -d ' ' -f 1)
+    if [ "$sum" = "$(cat "$var/tree" 2>/dev/null)" ]; then say "done before" && return; fi
+    rm -f "$var/tree"
+    install -d -m 755 "$base" "$base/deploy"
+    # Files that the new version lacks must not be built. Cargo and BuildKit recognize a change by a file's time.
+    (cd "$base" && rm -rf "${sources[@]}" deploy/docker deploy/gardenos-prod/{host,postgres})
+    received_archive | tar -C "$base" --touch -xf -
+    sync -f "$base"
+    echo "$sum" >"$var/tree"
+    say "installed in $base"
+}

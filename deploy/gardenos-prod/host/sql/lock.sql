@@ -1,0 +1,15 @@
+-- Locks all tables against writes for as long as the session lasts.
+begin;
+set local lock_timeout = '20s';
+do $$
+declare name text;
+begin
+    for name in select c.oid::regclass from pg_class c join pg_namespace n on n.oid = relnamespace
+        where relkind in ('r', 'p') and relpersistence <> 't' and nspname !~ '^pg_' and nspname <> 'information_schema' order by c.oid
+    loop
+        execute format('lock table only %s in share mode', name);
+    end loop;
+end
+$$;
+set local application_name = 'gardenos-hold';
+select 'held';

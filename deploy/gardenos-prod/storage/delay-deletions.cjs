@@ -1,0 +1,22 @@
+// Loaded into Supabase's Storage: records its requests to delete stored files, which purge.cjs carries out later.
+//
+// In an overwrite, Storage deletes the old version before COMMIT, and the new version if COMMIT fails. A change of
+// leader between the two would otherwise destroy both.
+'use strict'
+const fs = require('node:fs/promises')
+const { join } = require('node:path')
+
+const { FILE_STORAGE_BACKEND_PATH: volume, GLOBAL_S3_BUCKET: bucket, TENANT_ID: tenant } = process.env
+const files = join(volume, bucket, tenant, '/')
+const requests = join(volume, 'deletions')
+const rm = fs.rm
+
+fs.rm = async (path, options) => {
+  if (!String(path).startsWith(files)) return rm(path, options)
+  await fs.mkdir(requests, { recursive: true })
+  // One list per minute, so that no list is purged while it grows. The newline ends a line that a crash has cut short.
+  await fs.appendFile(join(requests, String(Math.floor(Date.now() / 60000))), '\n' + JSON.stringify(String(path)))
+}
+require('node:module').syncBuiltinESMExports()
+
+module.exports = { files, requests }
