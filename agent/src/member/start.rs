@@ -281,10 +281,8 @@ fn assemble(parts: Parts) -> (Member, Channels) {
     let (postgres, postgres_events) = Postgres::spawn(context.clone(), parts.guardian.clone());
     postgres.has_settings(settings.conf_generation);
     let settings = Arc::new(settings);
-    let (published, _) = watch::channel(Arc::new(Published::starting(
-        Arc::clone(&settings),
-        clock::now(),
-    )));
+    let unknown = Published::starting(Arc::clone(&settings), clock::now());
+    let (published, _) = watch::channel(Arc::new(unknown));
     let (requests, rest_events) = mpsc::channel(REQUESTS_MAX);
     let (done, done_events) = mpsc::channel(DONE_MAX);
     let deadlines = Deadlines::connect(&parts.etcd, &parts.guardian, cluster.subscribe());

@@ -410,7 +410,10 @@ impl World {
         let place = |n: &usize| {
             let disk = &self.nodes[*n].disk;
             let led = !self.checks.hand_made.contains(&disk.branch);
-            (led, self.branches[disk.branch].tli, disk.flush)
+            // `gardenctl explain` names no member that cannot start, as one may that has diverged from the archive.
+            let agent = self.nodes[*n].agent.as_ref();
+            let fails = agent.is_some_and(|agent| agent.m.starts.failed() >= 3);
+            (!fails, led, self.branches[disk.branch].tli, disk.flush)
         };
         let has_data =
             |n: &usize| self.nodes[*n].disk.dir == DataDir::Initialised && !self.nodes[*n].is_copy;

@@ -178,7 +178,7 @@ fn a_crash_during_the_preparation_ends_a_switchover_and_a_restart() {
 fn asynchronous_commits_end_before_a_stopping_agent_may_be_killed() {
     let leader = asked(SWITCHOVER, json!({})).key("failover", None);
     let waits = in_checkpoint(leader.with(|scene| scene.o.requests.shutdown = true));
-    let late = waits.after_tasks().after_tasks();
+    let late = waits.after_tasks();
     assert_eq!(late.job().0, "shutdown-stop");
     let awaited = late.with(|scene| scene.o.requests.urgency = Urgency::Awaited);
     assert_eq!(awaited.job().0, "shutdown-prepare");

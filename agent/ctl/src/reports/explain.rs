@@ -76,11 +76,17 @@ pub async fn explain(session: &Session, args: Explain) -> CtlResult<()> {
     if let Some(text) = crate::access::site_notes::unfinished(&cluster) {
         print(&format!("{text}."), 0);
     }
-    if let Some(why) = problems::commits_blocked(&facts) {
+    print_outlook(&facts);
+    Ok(())
+}
+
+/// What blocks writes, what restores them, and whether a failover is possible.
+fn print_outlook(facts: &garden_report::overview::Facts) {
+    if let Some(why) = problems::commits_blocked(facts) {
         print(&format!("Writes: {why}."), 0);
     }
-    if let Some(way_out) = WayOut::of(&facts) {
-        let when = match WayOut::promoting(&facts) {
+    if let Some(way_out) = WayOut::of(facts) {
+        let when = match WayOut::promoting(facts) {
             Some(name) => format!("{name} is being promoted, so wait. Only if that hangs"),
             // In pause the standbys do not check whether that server responds.
             None if facts.has_unattended_primary() && !facts.config.pause => String::from(
@@ -88,10 +94,9 @@ pub async fn explain(session: &Session, args: Explain) -> CtlResult<()> {
             ),
             None => String::from("To restore writes now"),
         };
-        print(&format!("{when}: {}.", way_out.text(&facts)), 0);
+        print(&format!("{when}: {}.", way_out.text(facts)), 0);
     }
-    print(&format!("Failover: {}.", verdict::failover_line(&facts)), 0);
-    Ok(())
+    print(&format!("Failover: {}.", verdict::failover_line(facts)), 0);
 }
 
 /// Prints a sentence, wrapped to the width of the terminal.
