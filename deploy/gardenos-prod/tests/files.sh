@@ -13,17 +13,21 @@ overwrite_through_changes_of_leader() {
         old=$(container "postgres-$(leader)") since=$(listed_versions)
         wait_for 120 "files are overwritten" versions_differ_from "$since" >/dev/null
         if [ "$round" -le 10 ]; then
-            wait_for 60 "a switchover" switch_over >/dev/null
+            wait_for 180 "a switchover" switched_from "$old" >/dev/null
         else
             crash_container "postgres-$(leader)"
             wait_for 120 "writes resume without the leader" writable
             docker update --restart unless-stopped "$old" >/dev/null
             docker start "$old" >/dev/null
+            whole_again
         fi
-        wait_for 180 "the cluster is healthy" whole >/dev/null
     done
     finish files
 }
+
+# The exit status of the command does not prove that the leader has changed.
+switched_from() { switch_over && whole_again && [ "$(container "postgres-$(leader)")" != "$1" ]; }
+whole_again() { wait_for 180 "the cluster is healthy" whole >/dev/null; }
 
 versions_differ_from() { [ "$(listed_versions | comm -23 - <(echo "$1") | wc -l)" -ge 4 ]; }
 
