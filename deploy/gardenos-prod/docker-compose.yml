@@ -450,7 +450,7 @@ services:
     mem_limit: ${META_MEMORY:-512m}
     cpus: ${META_CPUS:-1}
     healthcheck:
-      test: [CMD, node, -e, "fetch('http://localhost:8080/health').then((r) => { if (r.status !== 200) throw new Error(r.status) })"]
+      test: [CMD, node, -e, "fetch('http://127.0.0.1:8080/health').then((r) => { if (r.status !== 200) throw new Error(r.status) })"]
       interval: 10s
       timeout: 10s
       retries: 3
@@ -492,7 +492,7 @@ services:
     mem_limit: ${STUDIO_MEMORY:-768m}
     cpus: ${STUDIO_CPUS:-1}
     healthcheck:
-      test: [CMD, node, -e, "fetch('http://localhost:3000/api/platform/profile').then((r) => { if (r.status !== 200) throw new Error(r.status) })"]
+      test: [CMD, node, -e, "fetch('http://127.0.0.1:3000/api/platform/profile').then((r) => { if (r.status !== 200) throw new Error(r.status) })"]
       interval: 10s
       timeout: 10s
       retries: 3
