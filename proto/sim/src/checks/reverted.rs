@@ -115,6 +115,13 @@ impl World {
             let commit = &self.commits[*index];
             !self.node_holds(n, (commit.branch, commit.lsn))
         };
+        // A clean shutdown publishes its position with the release of the lock.
+        let released_at = self.record().and_then(|record| record.final_position);
+        if members.contains(&n)
+            && released_at.is_some_and(|(_, end)| end.0 > self.nodes[n].disk.flush)
+        {
+            return true;
+        }
         let newest = published.last_key_value();
         let is_behind = newest.is_some_and(|(branch, lsn)| !self.node_holds(n, (*branch, *lsn)));
         dropped.iter().any(lacks) || (members.contains(&n) && is_behind)
