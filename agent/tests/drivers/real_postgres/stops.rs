@@ -1,6 +1,6 @@
 //! Restarts whose shutdown is slow or blocked.
 
-use crate::postgres::{Node, TIMEOUT, as_postgres, primary};
+use crate::postgres::{Node, TIMEOUT, as_postgres, clone_of, primary};
 use garden_agent::postgres::PgEvent;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -61,21 +61,24 @@ fn a_restart_does_not_wait_for_an_archiver_that_hangs() {
 #[test]
 fn a_restart_ends_in_the_phase_in_which_it_is_cancelled() {
     as_postgres(async {
-        let mut a = primary("a", 24370, "").await;
-        let postmaster = a.guardian.postmaster().expect("running");
+        // Only a standby's restart has a checkpoint; that of a primary is prepared.
+        let a = primary("a", 24370, "").await;
+        let mut b = Node::new("b", 24371, "");
+        assert_eq!(b.job(clone_of(&a)).await, JobEnd::Done);
+        let postmaster = b.guardian.postmaster().expect("running");
         kill(Pid::from_raw(postmaster), Signal::SIGSTOP).expect("suspended");
         for phase in [
             None,
             Some("checkpoint".into()),
             Some(Phase::Stopping.to_string()),
         ] {
-            let id = restart(&mut a);
+            let id = restart(&mut b);
             if let Some(phase) = &phase {
-                a.phase_of(id, phase).await;
+                b.phase_of(id, phase).await;
             }
-            a.driver.cancel(id);
+            b.driver.cancel(id);
             assert_eq!(
-                rest_of_job(&mut a).await,
+                rest_of_job(&mut b).await,
                 (Vec::new(), JobEnd::Cancelled),
                 "{phase:?}"
             );
