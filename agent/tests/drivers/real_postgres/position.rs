@@ -300,6 +300,9 @@ fn a_slow_archive_that_stalls_replay_at_a_segment_switch_is_not_the_end() {
         })
         .await;
         std::fs::remove_file(hold).expect("remove");
+        // A cut-off must see the startup process asleep, and on a busy machine it never is with an interval of 1 ms.
+        b.query("ALTER SYSTEM SET wal_retrieve_retry_interval = '250ms'")
+            .await;
         let published = cut_off(&mut b, Epoch(4)).await.lsn;
         assert!(published >= acknowledged, "{published} of {acknowledged}");
     });
