@@ -254,7 +254,8 @@ ask() {
 try() {
     say "the database"
     command -v psql >/dev/null || { echo "    skipped: psql is not installed" && return; }
-    version=$(ask DATABASE_URL 'show server_version') || die "cannot log in to the database on the port for writes"
+    version=$(ask DATABASE_URL 'show server_version') ||
+        die "the settings are written, but the port for writes accepts no login; on the server, run docker exec gardenos-postgres-1-prod gardenctl explain"
     [ "$(ask DATABASE_URL 'select pg_is_in_recovery()')" = f ] || die "the port for writes does not reach the primary"
     echo "    writes: PostgreSQL $version, the primary"
     [ -n "$(ask DATABASE_READ_URL 'select pg_is_in_recovery()')" ] || die "cannot log in to the database on the port for reads"
@@ -299,6 +300,7 @@ TEXT
 
 if [ "$only_close" = yes ]; then close_tunnel && say "the tunnel to $host is closed" && exit; fi
 on_host true </dev/null || die "cannot log in to $host with ssh"
+on_host 'test -e /opt/gardenos-prod' </dev/null || die "$host has no GardenOS stack: run deploy-gardenos-prod-to-hetzner.sh first"
 say "settings from $host"
 fetch
 offer_full_access

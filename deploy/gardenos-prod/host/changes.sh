@@ -7,13 +7,15 @@ database_changes() {
     while IFS= read -r database <&5; do
         queries jobs extensions changes | old_facts "$database"
     done 5< <(old_databases)
+    old_admin "select format('the database %I has the locale %s; the stack''s en_US.UTF-8 can change the sort order', datname, datcollate)
+        from pg_database where not datistemplate and datcollate !~* '^en_US.utf-?8'"
     [[ ,$LEAVE_OUT, != *,_supabase,* ]] || echo "the database _supabase (analytics and Supavisor) is not moved"
     old_admin "select format('the role %I cannot log in until it gets a new password: its old one is MD5', rolname) from pg_authid where rolcanlogin and rolpassword like 'md5%'
         union all select 'REST accepts an update or delete without a filter, because safeupdate is not available' from pg_db_role_setting where setconfig::text ~ 'safeupdate'"
 }
 
 address_changes() {
-    echo "the old database refuses all connections. Clients need port $(setting_or DATABASE_PORT 5000) and TLS; postgres and Supabase's roles get the passwords in .env.production"
+    echo "the old server refuses all connections to the databases that are moved. Clients need port $(setting_or DATABASE_PORT 5000) and TLS; postgres and Supabase's roles get the passwords in .env.production"
     [ "$(setting_or BIND_DATABASE 127.0.0.1)" != 127.0.0.1 ] || echo "that port is closed to other hosts and to containers: set BIND_DATABASE if an application there connects directly"
     [ "$WITHOUT_SUPABASE" = no ] || return 0
     echo "applications need Supabase's new URL, $(public_url)"

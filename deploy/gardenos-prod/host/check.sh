@@ -152,7 +152,7 @@ check() {
     fi
     [ "$bad" -eq 0 ] || exit 1
     [ "$MODE" != dry-run ] || [ -e "$settings" ] || show_choices
-    [ ! -e "$state" ] || { say "done before:" && sed 's/^\(\S*\) \S* \(.*\)/        \1, \2/' "$state"; }
+    [ ! -e "$state" ] || { say "done before, and repeated only where needed:" && sed 's/^\(\S*\) \S* \(.*\)/        \1, \2/' "$state"; }
     if moving && [ "$MODE" != rollback ] && [ "$MODE" != save-secrets ]; then
         list_changes
         [ "$ASK" = no ] || [ "$MODE" = dry-run ] || exit 3

@@ -12,7 +12,7 @@ attach() {
     if [ "$MODE" = dry-run ] || [ "$MODE" = save-secrets ]; then exit 3; fi
     if running; then
         [ "$(run_option MODE)" = "$MODE" ] ||
-            die "another deployment to this host is in progress ($(run_option MODE)); its command attaches to it, and Ctrl-C then stops it"
+            die "another deployment to this host is in progress ($(run_option MODE)); repeat the command that began it to attach to it, and Ctrl-C then stops it"
     elif [ ! -e "$run/status" ] || [ -e "$run/seen" ] || [ "$(run_option MODE)" != "$MODE" ]; then
         exit 3
     fi

@@ -73,7 +73,8 @@ forget_outdated() {
         forget restore
     fi
     # A new object may be one that cannot be moved, which must be found before the old database is locked.
-    if moving && done_before backup once && ! same_definitions; then forget backup; fi
+    # The dump of an earlier rehearsal would be the only copy off the server.
+    if moving && done_before backup once && { older_than '12 hours' backup || ! same_definitions; }; then forget backup; fi
     # A partly restored cluster is recreated.
     if [ -e "$var/restore-began" ] && ! done_before restore once; then forget etcd nodes haproxy supabase verify backups; fi
 }
@@ -130,6 +131,7 @@ conclude() {
         say "the stack              /opt/gardenos-prod, scripts/compose ps"
         say "passwords and keys     /opt/gardenos-prod/.env.production, for root only"
         say "CA for clients         /opt/gardenos-prod/certs/clients/ca.crt"
+        say "your .env.local        run deploy/setup-local-for-hetzner-gardenos.sh on your machine"
         [ "$WITHOUT_OLD" = yes ] || say "dumps of the old data  $var/{backup,final}"
         [ ! -e "$var/closed-databases" ] || say "the old database       refuses connections; --rollback opens it again"
     fi

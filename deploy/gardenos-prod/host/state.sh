@@ -4,6 +4,9 @@
 
 done_before() { [ -e "$state" ] && awk -v step="$1" -v key="$2" '$1 == step && $2 == key {found = 1} END {exit !found}' "$state"; }
 
+# older_than AGE STEP: whether the step was completed longer ago.
+older_than() { [[ $(awk -v step="$2" '$1 == step {print $3}' "$state") < $(date -u -d "$1 ago" +%FT%TZ) ]]; }
+
 # moving: whether an old database is still to be moved.
 moving() { [ "$WITHOUT_OLD" = no ] && ! done_before cutover once; }
 

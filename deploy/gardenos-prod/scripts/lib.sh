@@ -202,7 +202,7 @@ find_leader() { leads=$(leader); }
 # no_leader: exits with the likely cause.
 no_leader() {
     [ -n "$(docker ps -q --filter 'name=^gardenos-postgres-[123]-prod$')" ] ||
-        die "no node is running. If the deployment has failed or is unfinished, run it again; otherwise run $stack/scripts/compose up -d on the server"
+        die "no node is running. Wait for a deployment in progress, or repeat one that has failed or was only rehearsed; otherwise run $stack/scripts/compose up -d on the server"
     die "the cluster has no leader. Wait for a running deployment or failover, or run $stack/scripts/compose logs postgres-1 postgres-2 postgres-3 on the server"
 }
 

@@ -10,7 +10,7 @@ texts(object, function, text, path) as (
             and (pronamespace::regnamespace::text, prorettype) not in (('extensions', 'event_trigger'::regtype), ('supabase_functions', 'trigger'::regtype))
     union all select 'the pg_cron job ' || jobid, null, command, null from :jobs jobs),
 broken as (
-    select object, function, string_agg(distinct schema || '.' || name, ', ') as names from omitted, texts
+    select object, function, string_agg(distinct format('%s.%s of %s', schema, name, extname), ', ') as names from omitted, texts
     where case when strpos(lower(text), lower(name)) > 0 then text ~* format('(\m%s"?\s*\.\s*%s)"?%s%s', regexp_replace(schema, '\W', '.?', 'g'),
         case when schema in ('public', 'extensions') or strpos(path, schema) > 0 then '|(?<![.\w"])' end, regexp_replace(name, '\W', '.', 'g'), suffix) end
     group by 1, 2),
