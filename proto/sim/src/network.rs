@@ -30,6 +30,8 @@ pub enum Responder {
 #[derive(Clone, Debug, Default)]
 pub struct Net {
     cut: [[[u8; MAX]; MAX]; 4],
+    /// For each machine, the firewalls that answer its cut connections with resets.
+    pub rejecting: [u32; MAX],
     /// Longest extra delay per plane.
     pub slow: [T; 4],
     /// What is added to `LATE`.
@@ -56,6 +58,11 @@ impl Net {
 
     pub fn both(&self, plane: Plane, a: usize, b: usize) -> bool {
         self.ok(plane, a, b) && self.ok(plane, b, a)
+    }
+
+    /// Whether a connection between these members fails at once, instead of timing out.
+    pub fn rejects(&self, a: usize, b: usize) -> bool {
+        a != b && self.rejecting[a] + self.rejecting[b] > 0
     }
 
     pub fn latency(&self, plane: Plane, rng: &mut fastrand::Rng) -> T {

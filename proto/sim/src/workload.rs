@@ -9,14 +9,17 @@ impl World {
     /// One round of all clients.
     pub fn clients(&mut self) {
         if !self.quiet {
+            let mut writable = Vec::new();
             for n in 0..self.nodes.len() {
                 let node = &self.nodes[n];
                 let reached = self.net.both(Plane::Client, CLIENT, n) && node.powered;
                 if node.pg.writable() && reached && node.frozen == 0 && !self.cannot_write(n) {
                     self.write(n);
                     self.write_in_the_background(n);
+                    writable.push(n);
                 }
             }
+            self.commit_locally(&writable);
         }
         for n in 0..self.nodes.len() {
             self.read_recovered(n);

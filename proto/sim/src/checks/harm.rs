@@ -15,6 +15,9 @@ const REACTION: T = 4 * SEC;
 /// The default of `garden.patience`.
 const PATIENCE: T = 4 * SEC;
 
+/// How long a replaced primary may acknowledge commits that wait for no standby. The manual says "about a second".
+const LOCAL_OVERLAP: T = 3 * SEC / 2;
+
 #[derive(Clone, Debug, Default)]
 pub struct Harm {
     /// Since when the leader has been recovering beside a good candidate.
@@ -24,6 +27,8 @@ pub struct Harm {
     /// When the current outage of etcd began, if the primary had suffered no fault.
     outage_since: Option<T>,
     overlap_since: Option<T>,
+    /// Since when two servers have acknowledged commits that wait for no standby.
+    local_overlap_since: Option<T>,
     /// Since when a primary whose agent stops has taken writes that no standby receives.
     unreplicated_since: Option<T>,
     standby_lost_at: T,
@@ -73,6 +78,42 @@ impl World {
                     "early refusal: the health check fails during the checkpoint before a restart",
                 );
             }
+        }
+    }
+
+    /// A session with `synchronous_commit = local` commits on each of these servers. Only its agent stops a replaced
+    /// primary before the deadline, so the bound needs healthy machines and the default timing.
+    pub fn commit_locally(&mut self, servers: &[usize]) {
+        use Kind::*;
+        let leaves_agents_alone = |fault: &Fault| {
+            matches!(
+                fault.kind,
+                Isolate
+                    | CutAfterWrite
+                    | CutEtcd
+                    | CutAgents
+                    | CutPg
+                    | FlapPg
+                    | PowerLoss
+                    | Shutdown
+                    | Switchover
+            )
+        };
+        let overlaps = servers.len() > 1
+            && self.config.native.adaptive
+            && self.faults.iter().all(leaves_agents_alone);
+        let lasted = lasting(
+            &mut self.checks.harm.local_overlap_since,
+            overlaps,
+            self.now,
+        );
+        let notice = if self.conditions.rejecting {
+            PATIENCE / 2
+        } else {
+            0
+        };
+        if lasted > LOCAL_OVERLAP + notice + self.conditions.fencing {
+            self.fail("overlap: two servers acknowledge commits with synchronous_commit = local");
         }
     }
 

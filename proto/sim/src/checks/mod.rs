@@ -208,6 +208,7 @@ impl World {
 
     pub fn became_writable(&mut self, n: usize, how: &str) {
         self.nodes[n].pg.writable_since = Some(self.now);
+        self.nodes[n].pg.is_newly_promoted = how == "promoted";
         self.checks.overstayed.remove(&n);
         self.note_unnoticed_revert(n);
         if self.excused(n) {

@@ -74,7 +74,11 @@ impl World {
         let is_alone = || !self.conns.values().any(|conn| conn.primary == n);
         let is_ours =
             pg.checkpoint_until > self.now && (prepares || (pg.waits_were_wanted && pg.writable()));
-        let is_busy = self.nodes[n].slow_reload_until > self.now && pg.writable();
+        let starts_alone = pg.is_newly_promoted
+            && self.config.synchronous_mode == proto::config::SyncMode::On
+            && !self.config.synchronous_mode_strict
+            && self.faults.iter().all(|fault| fault.kind != Kind::SyncMode);
+        let is_busy = self.nodes[n].slow_reload_until > self.now && pg.writable() && !starts_alone;
         (is_ours || is_busy) && (pg.shown.is_empty() || is_alone())
     }
 

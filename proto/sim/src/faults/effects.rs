@@ -297,6 +297,9 @@ impl World {
 
     /// Blocks some or all kinds of traffic between this node and everything else.
     fn isolate(&mut self, n: usize, dice: u32, begins: bool) {
+        if self.conditions.rejecting {
+            count(&mut self.net.rejecting[n], begins);
+        }
         for m in 0..self.nodes.len() {
             if m != n {
                 self.cut(Plane::Agent, n, m, 0, begins);

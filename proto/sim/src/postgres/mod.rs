@@ -82,6 +82,8 @@ pub struct Pg {
     pub checkpoint_until: T,
     /// When that checkpoint began, commits were expected to keep waiting: for a standby that streamed, or strictly.
     pub waits_were_wanted: bool,
+    /// The server was promoted, and has not been given synchronous standbys since.
+    pub is_newly_promoted: bool,
     /// The end of work that grows with the database: see [`World::is_busy`].
     pub busy_until: T,
     /// How often the postmaster has recovered from a killed backend.
@@ -133,6 +135,7 @@ impl Pg {
             checkpoint_began: None,
             checkpoint_until: 0,
             waits_were_wanted: false,
+            is_newly_promoted: false,
             busy_until: 0,
             resets: 0,
             loads: false,

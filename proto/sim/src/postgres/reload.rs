@@ -42,6 +42,7 @@ impl World {
         let names: Rc<str> = names.into();
         let pg = &mut self.nodes[n].pg;
         pg.parsed = parse_names(&names).map(Rc::new);
+        pg.is_newly_promoted &= names.is_empty();
         pg.shown = names;
         pg.names_gen += 1;
         let (life, names_gen) = (pg.life, pg.names_gen);

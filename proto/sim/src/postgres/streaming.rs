@@ -507,8 +507,10 @@ impl World {
                 }
                 (false, None) => {
                     self.conns.get_mut(&id).unwrap().broken_since = Some(self.now);
-                    // PostgreSQL's timeouts, or shorter ones that the operator has set.
-                    let ms = if self.rng.u8(0..4) > 0 {
+                    // The next packet, PostgreSQL's timeouts, or shorter ones that the operator has set.
+                    let ms = if self.net.rejects(conn.standby, conn.primary) {
+                        1..300
+                    } else if self.rng.u8(0..4) > 0 {
                         30_000..60_000
                     } else {
                         1_500..5_000

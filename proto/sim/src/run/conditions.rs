@@ -21,6 +21,8 @@ pub struct Conditions {
     pub etcd_later: T,
     /// The callers of planned stops do not say that they wait.
     pub impatient: bool,
+    /// Machines are isolated by a firewall that rejects packets, instead of one that drops them.
+    pub rejecting: bool,
 }
 
 impl Conditions {
@@ -38,6 +40,7 @@ impl Conditions {
             saturated: seconds % 5 == 1,
             etcd_later: 0,
             impatient: rng.clone().fork().fork().bool(),
+            rejecting: rng.clone().fork().fork().fork().u32(0..4) == 0,
             stranded: rng.clone().u32(0..8) == 0,
             fencing: match rng.clone().fork().u64(0..60) {
                 seconds @ 1..=5 => seconds * SEC,
@@ -51,6 +54,9 @@ impl std::fmt::Display for Conditions {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         if self.checkpoint > 0 {
             write!(f, ", checkpoints of {} s", self.checkpoint / SEC)?;
+        }
+        if self.rejecting {
+            f.write_str(", firewalls reject")?;
         }
         if self.fencing > 0 {
             write!(f, ", fencing takes up to {} s", self.fencing / SEC)?;

@@ -50,6 +50,9 @@ impl World {
             if self.net.ok(Plane::Agent, n, to) {
                 let wait = self.request_latency(n, to);
                 self.after(wait, Ev::PeerAsk { n, inc, ask, to });
+            } else if self.net.rejects(n, to) {
+                let host = Host::Refuses;
+                self.agent_after(n, MS, ToAgent::PeerKernel { ask, to, host });
             }
         }
         let wait = if asking.left.is_empty() { MS } else { limit };
