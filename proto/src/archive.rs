@@ -49,6 +49,11 @@ pub struct Report {
     pub ledger: Ledger,
     /// The owed files of ended timelines that the member has.
     pub holds: BTreeSet<WalFile>,
+    /// On a primary, the last segment of its timeline that PostgreSQL has archived.
+    pub last_archived: Option<WalFile>,
+    /// The member's `archive_mode` is known not to be `on`, so it keeps no ledger.
+    #[serde(default)]
+    pub is_off: bool,
 }
 
 /// Consecutive files of one timeline that the archive is not known to have.
@@ -64,6 +69,14 @@ impl Debt {
     /// The number of files.
     pub fn count(&self) -> u64 {
         self.last.segment.unwrap_or(0) - self.first.segment.unwrap_or(0) + 1
+    }
+
+    /// All of them, in order.
+    pub fn files(self) -> impl Iterator<Item = WalFile> {
+        (0..self.count()).map(move |index| WalFile {
+            segment: self.first.segment.map(|first| first + index),
+            ..self.first
+        })
     }
 
     /// Whether `file` is one of them.
@@ -85,6 +98,21 @@ impl Ledger {
     /// The size of a segment in bytes; 1 for a ledger of no cluster.
     pub fn segment_bytes(&self) -> u64 {
         self.segment_bytes.clamp(1, 1 << 30)
+    }
+
+    /// The cluster's system identifier; `None` for the ledger of a member that does not archive.
+    pub fn system(&self) -> Option<SystemId> {
+        self.system
+    }
+
+    /// Whether anything is recorded of this timeline.
+    pub fn lists(&self, timeline: Timeline) -> bool {
+        self.timelines.contains_key(&timeline)
+    }
+
+    /// Notes that the primary of this timeline has not responded. All its WAL is owed until a member knows better.
+    pub fn expect(&mut self, timeline: Timeline) {
+        self.timelines.entry(timeline).or_default();
     }
 
     /// The name of a file in `pg_wal`.
@@ -260,7 +288,8 @@ impl Ledger {
             .switches
             .iter()
             .map(|switch| (switch.parent, switch.switch));
-        let (mut debts, mut begin, unknown) = (Vec::new(), 0, Progress::default());
+        // A new cluster has no segment 0.
+        let (mut debts, mut begin, unknown) = (Vec::new(), 1, Progress::default());
         for (timeline, end) in ends.chain([(history.timeline, position)]) {
             let end = end.0 / self.segment_bytes();
             let mut next = std::mem::replace(&mut begin, end);

@@ -12,6 +12,7 @@
 
 mod attempt;
 mod copies;
+pub(crate) mod fetch;
 mod repair;
 
 use crate::lease::peers::Peers;
@@ -24,7 +25,7 @@ use proto::archive::{Ledger, Report, WalFile};
 use proto::core::seen::SqlSample;
 use proto::dcs::ClusterView;
 use proto::ids::MemberName;
-use proto::wal::{Lsn, TimelineHistory};
+use proto::wal::{Lsn, Timeline, TimelineHistory};
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -64,7 +65,7 @@ struct Keeper {
 pub(crate) async fn keep_whole(
     ctx: PgContext,
     peers: Peers,
-    published: watch::Receiver<Arc<Published>>,
+    mut published: watch::Receiver<Arc<Published>>,
 ) {
     let files = Unarchived::of(&ctx.data_dir());
     let mut keeper = Keeper {
@@ -78,7 +79,19 @@ pub(crate) async fn keep_whole(
     };
     let (mut alarm, mut logged) = (crate::alarm::Alarm::default(), None);
     loop {
-        alarm.sleep(EVERY).await;
+        // The first round does not wait, because a leader that is lost before it has told no member what it owes.
+        let awaits_server =
+            keeper.ledger.system().is_none() && usable_sample(&published.borrow()).is_none();
+        let server_runs = async {
+            published
+                .wait_for(|now| usable_sample(now).is_some())
+                .await
+                .is_ok()
+        };
+        tokio::select! {
+            _ = alarm.sleep(EVERY) => {}
+            true = server_runs, if awaits_server => {}
+        }
         let now = published.borrow().clone();
         let failure = keeper.round(&now).await.err();
         if let Some(error) = failure
@@ -89,6 +102,14 @@ pub(crate) async fn keep_whole(
         }
         logged = failure.map(|error| error.kind());
     }
+}
+
+/// The sample of a server whose WAL can be followed. A standby cluster has no primary that could archive.
+fn usable_sample(published: &Published) -> Option<&SqlSample> {
+    let is_settled = published.job.is_none()
+        && published.system_id.is_some()
+        && published.settings.cluster.standby_cluster.is_none();
+    sample(published).filter(|sample| is_settled && !sample.closed && sample.timeline.is_some())
 }
 
 /// There is no timeout, so at most one thread waits for a hung disk.
@@ -112,7 +133,7 @@ impl Keeper {
             self.repair.is_new(current) || debts.iter().any(|debt| debt.first.timeline < current);
         let asks_leader = !debts.is_empty() || !self.ledger.tracks(current);
         let mut reports = self
-            .ask(view, |name| {
+            .ask(view, current, |name| {
                 name != me && (asks_all || (asks_leader && view.leader_name() == Some(name)))
             })
             .await;
@@ -123,8 +144,16 @@ impl Keeper {
             .native
             .unarchived_wal_max_mb
             .saturating_mul(1 << 20);
-        let holds = blocking(move || copies::adjust(&files, &ledger, &at, limit)).await;
+        let data_dir = self.ctx.data_dir();
+        let (holds, last_archived) = blocking(move || {
+            fetch::sweep(&data_dir);
+            let last = at.is_primary.then(|| files.last_archived(&ledger, current));
+            Ok((copies::adjust(&files, &ledger, &at, limit), last.flatten()))
+        })
+        .await?;
         let own = Report {
+            last_archived,
+            is_off: false,
             ledger: self.ledger.clone(),
             holds: holds.as_ref().cloned().unwrap_or_default(),
         };
@@ -147,6 +176,7 @@ impl Keeper {
         {
             let mut state = self.ctx.archiving.state();
             (state.gap, state.accepted, state.report.holds) = Default::default();
+            state.leaders_last = None;
         }
         if self.ledger == Ledger::default() {
             return Ok(());
@@ -155,11 +185,9 @@ impl Keeper {
         blocking(move || copies::evict(&files, &ledger, u64::MAX, |_| false).map(drop)).await
     }
 
-    /// `None` unless the server runs with `archive_mode = on`. A standby cluster has no primary that could archive.
+    /// `None` unless the server runs with `archive_mode = on`.
     async fn server(&mut self, published: &Published) -> Option<Server> {
-        let is_settled =
-            published.job.is_none() && published.settings.cluster.standby_cluster.is_none();
-        let sample = sample(published).filter(|sample| !sample.closed && is_settled)?;
+        let sample = usable_sample(published)?;
         let mut ledger = Ledger::new(published.system_id?, self.segment_bytes(sample).await?);
         ledger.merge(&self.ledger);
         self.ledger = ledger;
@@ -194,6 +222,7 @@ impl Keeper {
                 (mode == "on").then_some(bytes.unsigned_abs()),
             ));
             self.queued.clear();
+            self.ctx.archiving.state().report.is_off = mode != "on";
             if mode != "on" {
                 self.ledger = Ledger::default();
                 let (files, is_off) = (self.files.clone(), mode == "off");
@@ -229,10 +258,20 @@ impl Keeper {
         stored
     }
 
+    fn learn_from_leader(&mut self, report: &Report, current: Timeline, position: Lsn) {
+        if report.is_off && self.ledger.lists(current) {
+            self.ledger.cannot_follow(current, position);
+        }
+        if let Some(file) = report.last_archived {
+            self.ctx.archiving.state().leaders_last = Some(report.ledger.name(file));
+        }
+    }
+
     /// Merges the ledgers of the chosen members, and returns their reports.
     async fn ask(
         &mut self,
         view: &ClusterView,
+        current: Timeline,
         chosen: impl Fn(&MemberName) -> bool,
     ) -> BTreeMap<MemberName, Report> {
         let mut reports = BTreeMap::new();
@@ -242,10 +281,19 @@ impl Keeper {
                 entry.record.api_url.as_deref().unwrap_or_default(),
             );
             let Some(document) = self.peers.document(url, "garden/archive", ASK_LIMIT).await else {
+                if record.is_primary()
+                    && record.capabilities.is_some()
+                    && record.timeline == Some(current)
+                {
+                    self.ledger.expect(current);
+                }
                 continue;
             };
             if let Ok(report) = Report::deserialize(document) {
                 self.ledger.merge(&report.ledger);
+                if view.leader_name() == Some(name) {
+                    self.learn_from_leader(&report, current, record.position().unwrap_or_default());
+                }
                 reports.insert(name.clone(), report);
             } else if let Some(timeline) = record
                 .timeline

@@ -3,7 +3,7 @@
 use super::attempt::{Attempt, Course};
 use super::{Keeper, Server};
 use crate::clock;
-use proto::archive::{Debt, Ledger, Report, archiver_of};
+use proto::archive::{Debt, Ledger, Report, WalFile, archiver_of};
 use proto::ids::MemberName;
 use proto::time::MonoTime;
 use proto::wal::Timeline;
@@ -63,9 +63,8 @@ impl Keeper {
         let now = clock::now();
         let (since, mut due) = *self.repair.times.get_or_insert((now, now + PAUSES.0));
         let is_held = |debt: &Debt| {
-            [debt.first, debt.last]
-                .iter()
-                .all(|file| archiver_of(*file, leader, reports).is_some())
+            debt.files()
+                .all(|file| archiver_of(file, leader, reports).is_some())
         };
         if let Some(ended) = self.repair.running.take_if(|task| task.is_finished()) {
             let (progress, course) = ended.await.unwrap_or_default();
@@ -89,7 +88,7 @@ impl Keeper {
             });
             let missing = debts.iter().filter(|debt| me == leader && !is_held(debt));
             self.repair.running = Some(tokio::spawn(
-                self.attempt(server)
+                self.attempt(server, reports)
                     .run(own.collect(), missing.copied().collect()),
             ));
         }
@@ -99,14 +98,23 @@ impl Keeper {
         self.report(self.describe(&debts, are_held), now.since(since));
     }
 
-    fn attempt(&self, server: &Server) -> Attempt {
+    fn attempt(&self, server: &Server, reports: &BTreeMap<MemberName, Report>) -> Attempt {
+        let history = WalFile {
+            timeline: server.history.timeline,
+            segment: None,
+        };
         Attempt {
+            held: reports
+                .values()
+                .flat_map(|report| report.holds.clone())
+                .collect(),
+            command_works: self.ledger.is_settled(history),
             ctx: self.ctx.clone(),
             files: self.files.clone(),
             ledger: self.ledger.clone(),
             queued: self.queued.clone(),
             is_primary: server.is_primary,
-            course: self.repair.course,
+            course: self.repair.course.clone(),
         }
     }
 
@@ -140,9 +148,11 @@ impl Keeper {
             }
             false => "The running members do not have all of that WAL",
         };
+        let advice = self.repair.course.advice.as_ref();
+        let advice = advice.map_or_else(String::new, |advice| format!(". {advice}"));
         Some(format!(
             "the WAL archive has a gap, past which no earlier backup can be recovered: a former leader is not known to have \
-             archived {files}. {prospect}"
+             archived {files}. {prospect}{advice}"
         ))
     }
 }

@@ -21,6 +21,8 @@ pub(crate) struct State {
     pub complete_before: Option<Timeline>,
     /// The operator has accepted that gap, and the ledger does not say so yet.
     pub accepted: bool,
+    /// The last segment that another leader is known to have archived.
+    pub leaders_last: Option<String>,
     /// What this member reports to the others.
     pub report: Report,
 }

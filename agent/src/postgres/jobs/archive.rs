@@ -151,30 +151,13 @@ pub(crate) async fn has(
     limit: Duration,
     cancel: &CancellationToken,
 ) -> io::Result<bool> {
-    Ok(fetched_bytes(dir, restore, (name, LOOK), limit, cancel)
-        .await?
-        .is_some())
-}
-
-/// The size of the file that `restore_command` fetches to the temporary destination `to`; `None` if it fails.
-pub(crate) async fn fetched_bytes(
-    dir: &Path,
-    restore: &str,
-    (name, to): (&str, &str),
-    limit: Duration,
-    cancel: &CancellationToken,
-) -> io::Result<Option<u64>> {
-    let script = script(dir, restore, to, name).limit(limit);
+    let script = script(dir, restore, LOOK, name).limit(limit);
     let found = tool::succeed(script, cancel).await.is_ok();
-    let file = dir.join(to);
-    let removed = disk::on_disk(move || {
-        let bytes = std::fs::metadata(&file)?.len();
-        std::fs::remove_file(file).map(|()| bytes)
-    })
-    .await;
+    let file = dir.join(LOOK);
+    let removed = disk::on_disk(move || std::fs::remove_file(file)).await;
     match removed.unwrap_or_else(|| Err(io::Error::other("the disk does not answer"))) {
-        Ok(bytes) => Ok(found.then_some(bytes)),
-        Err(err) if err.kind() == io::ErrorKind::NotFound => Ok(None),
+        Ok(()) => Ok(found),
+        Err(err) if err.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(err) => Err(err),
     }
 }
@@ -193,10 +176,13 @@ pub(crate) fn is_placeholder(command: &str) -> bool {
     .contains(&command.trim())
 }
 
-/// Runs `archive_command` or `restore_command` for one file as PostgreSQL does. `path` is below the data directory.
+/// PostgreSQL's umask, which follows the mode of the data directory. The shell reads that mode, because the disk may hang.
+const UMASK: &str = "case $(ls -nd .) in drwxr-x*) umask 027 ;; *) umask 077 ;; esac";
+
+/// Runs `archive_command` or `restore_command` for one file as PostgreSQL does. `path` is relative to the data directory.
 pub(crate) fn script(dir: &Path, command: &str, path: &str, name: &str) -> Tool {
     let mut script = Tool::new(PathBuf::from("/bin/sh"), ["-c"])
-        .arg(expand(command, path, name))
+        .arg(format!("{UMASK}\n{}", expand(command, path, name)))
         .limit(ONE_FILE_LIMIT);
     script.cwd = Some(dir.to_owned());
     script
@@ -232,16 +218,15 @@ pub(crate) async fn note_before_rewind(job: &JobCx) {
     }
 }
 
-/// Runs `archive_command` for a copy at an absolute path. The error is for the log.
-pub(crate) async fn store(
-    dir: &Path,
-    command: &str,
-    path: &Path,
-    name: &str,
-) -> Result<(), String> {
-    let script = script(dir, command, &path.to_string_lossy(), name)
-        .hiding(command)
-        .dies_with_us();
+/// Runs `archive_command` for a copy at a relative path. There is no timeout, since a command that is killed can leave
+/// a truncated file. The error is for the log.
+pub(crate) async fn store(dir: &Path, command: &str, path: &str, name: &str) -> Result<(), String> {
+    let script = Tool {
+        limit: None,
+        ..script(dir, command, path, name)
+            .hiding(command)
+            .dies_with_us()
+    };
     tool::succeed(script, &CancellationToken::new())
         .await
         .map(drop)

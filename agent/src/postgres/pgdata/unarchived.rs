@@ -13,6 +13,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+/// The directory in `pg_wal` from which `archive_command` reads a copy. Some tools refuse any path outside the data directory.
+const OFFERED: &str = "garden.offered";
+
 /// Held while the ledger's file is read and rewritten.
 static UPDATE: Mutex<()> = Mutex::new(());
 
@@ -200,22 +203,40 @@ impl Unarchived {
         copy_durably(&from, to, || fs::metadata(&from).map(drop))
     }
 
-    /// Puts a file for `archive_command` into a directory of its own, and returns its path.
-    pub fn offer(&self, name: &str) -> io::Result<PathBuf> {
-        let dir = self.copies.join("offered");
+    /// Puts a file for `archive_command` into a directory of its own, and returns its path relative to the data directory.
+    pub fn offer(&self, name: &str) -> io::Result<String> {
+        let dir = self.wal.join(OFFERED);
         self.withdraw();
-        self.create()?;
+        fs::create_dir(&dir)?;
         // Asynchronous pgBackRest looks for status files there.
-        fs::create_dir_all(dir.join("archive_status"))?;
+        fs::create_dir(dir.join("archive_status"))?;
         fs::write(dir.join(format!("archive_status/{name}.ready")), "")?;
-        fs::hard_link(self.copies.join(name), dir.join(name))
-            .or_else(|_| self.copy_to(name, &dir.join(name)))?;
-        Ok(dir.join(name))
+        let (copy, offered) = (self.copies.join(name), dir.join(name));
+        match copy.exists() {
+            // `pg_wal` may be on another file system.
+            true => {
+                fs::hard_link(&copy, &offered).or_else(|_| fs::copy(&copy, &offered).map(drop))?
+            }
+            false => self.copy_to(name, &offered)?,
+        }
+        Ok(format!("pg_wal/{OFFERED}/{name}"))
+    }
+
+    /// Whether `pg_wal` still has this file.
+    pub fn is_in_place(&self, name: &str) -> bool {
+        self.wal.join(name).exists()
+    }
+
+    /// The last segment of this timeline that the local primary has archived, unless it is recycled already.
+    pub fn last_archived(&self, ledger: &Ledger, timeline: Timeline) -> Option<WalFile> {
+        let done = list(&self.wal.join("archive_status"), ledger, ".done").ok()?;
+        done.into_iter()
+            .rfind(|file| file.timeline == timeline && file.segment.is_some())
     }
 
     /// Removes the offered file, if there is one.
     pub fn withdraw(&self) {
-        let _ = fs::remove_dir_all(self.copies.join("offered"));
+        let _ = fs::remove_dir_all(self.wal.join(OFFERED));
     }
 
     pub fn remove(&self, name: &str) -> io::Result<()> {

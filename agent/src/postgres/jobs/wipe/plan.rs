@@ -162,13 +162,18 @@ fn external_wal(dir: &Path) -> Result<Option<PathBuf>, Refused> {
     Ok(Some(target))
 }
 
-/// Whether a name belongs in `pg_wal`: a segment, a partial, backup or history file, or a subdirectory of PostgreSQL.
+/// Whether a name belongs in `pg_wal`: a segment, a partial, backup or history file, or a directory of PostgreSQL, the agent or
+/// WAL-G.
 fn is_wal_name(name: &str) -> bool {
     let stem = name.split('.').next().unwrap_or_default();
     let hex = |len| stem.len() == len && stem.bytes().all(|b| b.is_ascii_hexdigit());
     hex(24)
         || (hex(8) && name.ends_with(".history"))
-        || matches!(stem, "archive_status" | "summaries" | "xlogtemp")
+        || matches!(
+            stem,
+            "archive_status" | "summaries" | "xlogtemp" | "garden" | "walg_data"
+        )
+        || name == ".wal-g"
         || name.starts_with("RECOVERY")
 }
 

@@ -199,7 +199,14 @@ impl Output {
         let text = text.trim();
         let skip = text.chars().count().saturating_sub(LAST_WORDS);
         let tail: String = text.chars().skip(skip).collect();
-        tail.lines()
+        // pgBackRest prints its error before a long stack trace, or to standard output.
+        let both = [&self.stderr[..], b"\n", &self.stdout].concat();
+        let both = masked(&String::from_utf8_lossy(&both), &self.hidden);
+        let error = both.lines().find(|line| line.contains("ERROR: ["));
+        error
+            .filter(|line| !tail.contains(line.trim()))
+            .into_iter()
+            .chain(tail.lines())
             .map(str::trim)
             .filter(|l| !l.is_empty())
             .collect::<Vec<_>>()

@@ -1,5 +1,7 @@
 //! A change of leader during an outage of the archive leaves no gap, or the gap is reported.
 
+mod commands;
+
 use crate::doctor::reports;
 use crate::verdicts::{parameters, prepared, shell, start};
 use anyhow::{Result, ensure};
