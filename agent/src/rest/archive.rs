@@ -12,6 +12,12 @@ pub(super) async fn report(State(shared): State<Arc<Shared>>) -> Answer {
     Answer::json(200, json!(report).to_string())
 }
 
+/// `GET /garden/archiver`.
+pub(super) async fn archiver(State(shared): State<Arc<Shared>>) -> Answer {
+    let awaited = crate::postgres::observe::archiver::awaited_files(&shared.state.postgres).await;
+    Answer::json(200, json!({ "awaited_files": awaited }).to_string())
+}
+
 /// `DELETE /garden/archive`: gives up the files that are reported as a gap.
 pub(super) async fn accept_gap(State(shared): State<Arc<Shared>>) -> Answer {
     let mut state = shared.state.postgres.archiving.state();

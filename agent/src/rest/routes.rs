@@ -91,6 +91,7 @@ pub(super) fn router(shared: Arc<Shared>) -> Router {
         .on(operation("POST", "garden/analyze", Checked, NoBody, &[200, 401, 403, 503], "Run ANALYZE in all databases, and respond when it has ended."), maintenance::analyze)
         .on(step, procedure::step)
         .on(operation("GET", "garden/archive", Open, NoBody, &[200], "Which WAL files are known to be archived, and which of the others this member has."), archive::report)
+        .on(operation("GET", "garden/archiver", Checked, NoBody, &[200, 401, 403], "For how many WAL files a shutdown would wait."), archive::archiver)
         .on(operation("DELETE", "garden/archive", Checked, NoBody, &[200, 401, 403, 404], "Accept the reported gap in the WAL archive."), archive::accept_gap)
         .on(operation("GET", "garden/profile", Members, NoBody, &[200, 401, 403, 503], "The settings, access rules and certificate with which this member would lead."), profile::show)
         .on(operation("GET", "garden/lost", Checked, NoBody, &[200, 401, 403], "The diverged WAL that this member has discarded, with its commits by table."), lost::list)

@@ -37,6 +37,7 @@ pub async fn prepare(
             );
         }
     }
+    await_archiver(source, args).await?;
     let timeline = survey::caught_up(source, target, args).await?;
     let record = Record {
         id: format!("{:016x}", fastrand::u64(..)),
@@ -52,6 +53,34 @@ pub async fn prepare(
     Ok(record)
 }
 
+/// The primary's shutdown would wait for its archiver, and so would the way back. Waits for as long as the backlog shrinks.
+async fn await_archiver(source: Site<'_>, args: &SwitchoverSite) -> CtlResult<()> {
+    let mut fewest = u64::MAX;
+    // A busy primary often has one file in progress.
+    while fewest > 1 {
+        let has_shrunk = async || {
+            let (_, report) = source.leader("garden/archiver").await?;
+            // An older agent does not report the number.
+            match number(&report, "/awaited_files").unwrap_or(0) {
+                files if files < fewest => Ok(files),
+                files => Err(format!("{files} WAL files wait")),
+            }
+        };
+        let files = wait::until(Duration::from_secs(args.timeout), has_shrunk)
+            .await
+            .or_else(|why| {
+                says(
+                    format!("the archive does not catch up: {why}"),
+                    "check archive_command, or wait for less load",
+                )
+            })?;
+        if std::mem::replace(&mut fewest, files) == u64::MAX && files > 1 {
+            say!("Waiting until {files} WAL files are archived.");
+        }
+    }
+    Ok(())
+}
+
 /// Holds the clients, and makes the source a standby cluster.
 pub async fn demote(
     source: Site<'_>,
@@ -60,6 +89,7 @@ pub async fn demote(
     record: &Record,
 ) -> CtlResult<()> {
     // The record may be from a run that was interrupted long ago.
+    await_archiver(source, args).await?;
     if survey::caught_up(source, target, args).await? != record.timeline {
         return says(proof::FAILED_OVER, "run the command again");
     }

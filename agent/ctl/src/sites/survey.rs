@@ -7,10 +7,12 @@ use crate::access::cluster::Cluster;
 use crate::access::poolers::Poolers;
 use crate::args::SwitchoverSite;
 use crate::error::{CtlResult, says};
+use crate::output::console;
 use crate::roll::survey::{refuse_obstacles, when_applied};
 use crate::say;
 use garden_client::postgres::session::{Session, SessionKind, connect};
 use garden_client::postgres::{Address, CONNECT_LIMIT};
+use garden_report::overview::differences;
 use garden_report::rest::profile::Slot;
 use proto::config::PermanentSlot;
 use proto::wal::{Lsn, Timeline};
@@ -72,7 +74,32 @@ pub async fn check(
             slot.name
         );
     }
+    print_differences(source, target).await?;
     Ok(poolers)
+}
+
+/// Each site has its own dynamic configuration, so the primary's settings do not move.
+async fn print_differences(source: Site<'_>, target: Site<'_>) -> CtlResult<()> {
+    let mut here = source.cluster.read_again().await?;
+    let mut there = target.cluster.read_again().await?;
+    source.session.refresh(&mut here).await;
+    target.session.refresh(&mut there).await;
+    tokio::join!(
+        source.session.add_profiles(&mut here),
+        target.session.add_profiles(&mut there)
+    );
+    let found = differences::if_the_site_led(&here.facts(), &there.facts());
+    if found.is_none() {
+        console::note("the settings of the two sites could not be compared");
+    }
+    let texts = found
+        .into_iter()
+        .flatten()
+        .map(|difference| difference.text);
+    texts
+        .chain(differences::of_any_change(&here.facts()))
+        .for_each(|text| console::note(&text));
+    Ok(())
 }
 
 /// Waits until the target has replayed what the primary has written by now, and returns the timeline. The state
@@ -137,6 +164,12 @@ fn refuse_site(cluster: &Cluster, site: &str) -> CtlResult<()> {
         return says(
             format!("a switchover is pending within {site}"),
             "wait for it, or cancel it with `gardenctl flush`",
+        );
+    }
+    if let Some((text, _)) = crate::procedure::unfinished(cluster) {
+        return says(
+            format!("an upgrade or a restore is unfinished in {site}"),
+            text,
         );
     }
     if Record::of(cluster)?.is_some() {

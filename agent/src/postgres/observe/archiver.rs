@@ -4,6 +4,7 @@ use super::probe::SQL_LIMIT;
 use crate::alarm::Alarm;
 use crate::clock;
 use crate::log::Pauses;
+use crate::postgres::context::PgContext;
 use crate::postgres::shared::Shared;
 use garden_client::disk;
 use proto::core::reason::{Cause, with_advice};
@@ -78,6 +79,21 @@ async fn look(shared: &Shared) -> Option<String> {
     Some(format!(
         "{why}: {wait} to be archived, {first} for {seconds} s"
     ))
+}
+
+/// How many files a shutdown would wait for. It does not wait for an archiver that fails.
+pub(crate) async fn awaited_files(ctx: &PgContext) -> Option<usize> {
+    const WORKS: &str = "SELECT FROM pg_catalog.pg_stat_archiver \
+        WHERE COALESCE(last_failed_time < COALESCE(last_archived_time, '-infinity'), true) \
+        AND pg_catalog.concat(pg_catalog.current_setting('archive_command'), pg_catalog.current_setting('archive_library', true)) \
+            NOT IN ('', '(disabled)')";
+    let dir = ctx.data_dir();
+    let Some(backlog) = disk::on_disk(move || backlog(&dir)).await? else {
+        return Some(0);
+    };
+    let client = ctx.kept.session()?;
+    let works = tokio::time::timeout(SQL_LIMIT, client.query_opt(WORKS, &[])).await;
+    Some(works.ok()?.ok()?.map_or(0, |_| backlog.count))
 }
 
 /// Reads `archive_status`. Does blocking I/O.

@@ -55,41 +55,61 @@ pub fn if_it_led(facts: &Facts, name: &MemberName) -> Vec<Difference> {
         return Vec::new();
     };
     let mut found = slots(facts, leader, name).unwrap_or_default();
-    if let Some((now, then)) = facts.profiles.get(leader).zip(facts.profiles.get(name)) {
-        let mut add = |kind, text: String| {
-            found.push(Difference {
-                kind,
-                text: format!("if {name} led, {text}"),
-            })
-        };
-        let is_pending = |profile: &Profile| {
-            profile
-                .settings
-                .get("archive_mode")
-                .is_some_and(|mode| mode.pending)
-        };
-        if now.archives && !then.archives && !is_pending(now) && !is_pending(then) {
-            add(
-                Kind::Defect,
-                String::from(
-                    "no WAL would be archived. Set archive_mode and archive_command for all members with `gardenctl edit-config`",
-                ),
-            );
-        }
-        for defect in then.defects.difference(&now.defects) {
-            add(Kind::Defect, defect.clone());
-        }
-        let others = [
-            settings(now, then),
-            access_rules(leader, now, then),
-            certificate(facts, now, then),
-        ];
-        for text in others.into_iter().flatten() {
-            add(Kind::Setting, text);
-        }
-    }
+    found.extend(
+        facts
+            .profiles
+            .get(name)
+            .and_then(|then| compare(facts, name, then))
+            .into_iter()
+            .flatten(),
+    );
     found.sort();
     found
+}
+
+/// The differences between the leader of a standby cluster and the primary; `None` unless both have reported.
+pub fn if_the_site_led(source: &Facts, target: &Facts) -> Option<Vec<Difference>> {
+    let name = target.leader()?;
+    compare(source, name, target.profiles.get(name)?)
+}
+
+/// Compares the profile of `name` with that of the leader.
+fn compare(facts: &Facts, name: &MemberName, then: &Profile) -> Option<Vec<Difference>> {
+    let leader = facts.leader()?;
+    let now = facts.profiles.get(leader)?;
+    let mut found = Vec::new();
+    let mut add = |kind, text: String| {
+        found.push(Difference {
+            kind,
+            text: format!("if {name} led, {text}"),
+        })
+    };
+    let is_pending = |profile: &Profile| {
+        profile
+            .settings
+            .get("archive_mode")
+            .is_some_and(|mode| mode.pending)
+    };
+    if now.archives && !then.archives && !is_pending(now) && !is_pending(then) {
+        add(
+            Kind::Defect,
+            String::from(
+                "no WAL would be archived. Set archive_mode and archive_command for all members with `gardenctl edit-config`",
+            ),
+        );
+    }
+    for defect in then.defects.difference(&now.defects) {
+        add(Kind::Defect, defect.clone());
+    }
+    let others = [
+        settings(now, then),
+        access_rules(leader, now, then),
+        certificate(facts, now, then),
+    ];
+    for text in others.into_iter().flatten() {
+        add(Kind::Setting, text);
+    }
+    Some(found)
 }
 
 /// What every change of leader would cost now, whoever takes over.
