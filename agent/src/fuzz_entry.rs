@@ -15,7 +15,7 @@ use garden_client::http::HttpResponse;
 use garden_client::postgres::replication_mode;
 use garden_config::generate::dsn;
 use garden_config::{AgentConfig, LogConfig};
-use garden_ctl::console;
+use garden_ctl::moment;
 use garden_guardian::proc::Process;
 use garden_report::rest::stamp::Stamp;
 use proto::core::seen::{PeerStatus, Upstream};
@@ -134,5 +134,5 @@ pub fn last_change(text: &str) -> Option<(usize, String)> {
 }
 
 pub fn moment_at_the_console(text: &str) -> Option<Stamp> {
-    console::parse_moment(text, &jiff::tz::TimeZone::UTC)
+    moment::parse(text, &jiff::tz::TimeZone::UTC).ok()
 }

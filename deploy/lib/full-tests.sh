@@ -48,4 +48,12 @@ full_tier() {
         step "tests with servers, $(server_names "$version")" \
             on_postgres "$version" cargo nextest run --profile servers "${targets[@]}" --filterset "$2"
     done
+    step "an upgrade and a restore of a lived-in database" lived_in
+}
+
+lived_in() {
+    GARDEN_POSTGRES_17=$(postgres_binaries 17) || return
+    GARDEN_POSTGRES_18=$(postgres_binaries 18) || return
+    export GARDEN_POSTGRES_17 GARDEN_POSTGRES_18
+    cargo nextest run "${targets[@]}" --filterset 'test(/^procedures::lived_in::/)'
 }

@@ -68,7 +68,8 @@ long_procedures() {
     GARDEN_POSTGRES_18=$(postgres_binaries 18) || return
     GARDEN_POSTGRES_15=$(postgres_binaries 15) || return
     GARDEN_POSTGRES_17=$(postgres_binaries 17) || return
-    export GARDEN_POSTGRES_15 GARDEN_POSTGRES_17 GARDEN_POSTGRES_18
+    GARDEN_RELEASED=$(released_agent 9e67598) || return
+    export GARDEN_POSTGRES_15 GARDEN_POSTGRES_17 GARDEN_POSTGRES_18 GARDEN_RELEASED
     long_tests_of clusters 'test(/^procedures::/)'
 }
 

@@ -11,6 +11,7 @@
 //! 3. [`core`]: one function from an observation to a decision. Its module `reason` lists every rule.
 //! 4. [`lease`]: how the leader's lease is extended between decisions.
 //! 5. [`fence`]: the state machine of the guardian.
+//! 6. [`procedure`]: the stages of `gardenctl upgrade` and `gardenctl restore`.
 //!
 //! What is reported to clients and operators is in `garden-report`.
 //!
@@ -38,6 +39,7 @@ pub mod dcs;
 pub mod fence;
 pub mod ids;
 pub mod lease;
+pub mod procedure;
 pub mod time;
 pub mod units;
 pub mod version;

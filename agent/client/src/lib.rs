@@ -10,5 +10,4 @@ pub mod etcd;
 pub mod http;
 pub mod pooler;
 pub mod postgres;
-pub mod procedure;
 pub mod tls;

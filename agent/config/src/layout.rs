@@ -14,6 +14,9 @@ pub const MOVE_FILE: &str = "moved.json";
 /// The file with a member's part in an upgrade or a restore. It exists until `--finish`.
 pub const PROCEDURE_FILE: &str = "procedure.json";
 
+/// The directory with the files that a member's next clone must have instead of the leader's.
+pub const OWN_FILES: &str = "own_files";
+
 /// What may precede the version in the name of a directory.
 const PREFIXES: [&str; 7] = [
     "",
@@ -91,8 +94,8 @@ impl Layout {
     }
 }
 
-/// Replaces the paths `from` in the configuration. It lies beside `from.data_dir`, so it has no effect once the
-/// operator has corrected the configuration.
+/// Replaces the paths `from` in the configuration. It lies beside both data directories, because the operator may
+/// correct one path before another.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Move {
     /// The paths that are not in use.
@@ -113,12 +116,18 @@ impl Move {
 #[derive(Clone, Debug, Deserialize)]
 pub(super) struct Amendment {
     hosts: Vec<String>,
+    wal_dir: Option<PathBuf>,
 }
 
 impl Amendment {
     pub(super) fn apply(&self, config: &mut AgentConfig) {
         // Other methods would bring the old data back from a backup.
         config.postgresql.create_replica_methods = vec![ReplicaMethod::Basebackup];
+        let wal_dir = self
+            .wal_dir
+            .iter()
+            .map(|dir| format!("--waldir={}", dir.display()));
+        config.postgresql.basebackup_options.extend(wal_dir);
         // A parked member has no key in etcd, but the command may run on its host.
         if config.restapi.allowlist_include_members {
             config.restapi.allowlist.extend(self.hosts.iter().cloned());

@@ -31,7 +31,7 @@ mod reports;
 mod roll;
 mod sites;
 
-pub use output::console;
+pub use output::{console, moment};
 pub use reports::timeline;
 
 use access::session::Session;

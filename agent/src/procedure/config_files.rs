@@ -1,39 +1,48 @@
 //! Carries the configuration and the certificates over to the new data directory, which `pg_upgrade` leaves to the
 //! operator. A restored directory gets them too, because those in the backup may be outdated or another member's.
 
-use super::state::State;
-use crate::postgres::pgdata::{sync_parent, write_durably};
+use super::directories;
+use super::state::{State, create_private};
+use crate::postgres::pgdata::own_files;
 use anyhow::{Context, Result};
-use garden_config::layout::Move;
-use std::fs;
-use std::os::unix::fs::MetadataExt;
+use garden_config::layout::{Layout, Move, OWN_FILES, beside};
 use std::path::Path;
-
-/// Larger files are neither configuration nor certificates.
-const BYTES_MAX: u64 = 1 << 20;
-
-/// Whether an entry of the data directory belongs to the data, and so must stay with it.
-fn is_data(name: &str) -> bool {
-    const PREFIXES: [&str; 9] = [
-        "pg_",
-        "PG_VERSION",
-        "pgsql_tmp",
-        "postmaster.",
-        "backup_",
-        "tablespace_map",
-        "garden.",
-        "current_logfiles",
-        ".s.PGSQL",
-    ];
-    let is_rules = name.starts_with("pg_hba") || name.starts_with("pg_ident");
-    let is_named =
-        ["base", "global", "log", "lost+found"].contains(&name) || name.ends_with(".signal");
-    is_named || (!is_rules && PREFIXES.iter().any(|prefix| name.starts_with(prefix)))
-}
 
 /// Copies the operator's files from the old data directory into the staged one.
 pub(super) fn into_staging(state: &State) -> Result<()> {
-    copy(&state.old.data_dir, &state.staging(), state, is_data)
+    copy(
+        &state.old.data_dir,
+        &state.staging(),
+        state,
+        &state.new,
+        own_files::stays,
+    )
+}
+
+/// The same for the scratch cluster of a rehearsal.
+pub(super) fn into_scratch(state: &State, scratch: &Layout) -> Result<()> {
+    copy(
+        &state.old.data_dir,
+        &scratch.data_dir,
+        state,
+        scratch,
+        own_files::stays,
+    )
+}
+
+/// Saves the files of the old data for a clone into `layout`, which would bring the leader's instead.
+pub(super) fn save_for_clone(state: &State, layout: &Layout) -> Result<()> {
+    let saved = beside(&layout.data_dir, OWN_FILES);
+    let old = match state.before().exists() {
+        true => state.before(),
+        false => state.old.data_dir.clone(),
+    };
+    directories::remove(&saved)?;
+    if !old.join("PG_VERSION").exists() {
+        return Ok(());
+    }
+    create_private(&saved)?;
+    copy(&old, &saved, state, layout, own_files::stays)
 }
 
 /// Copies a separate configuration directory, such as Debian's, if the new version has another one.
@@ -41,59 +50,26 @@ pub(super) fn into_config_dir(state: &State) -> Result<()> {
     let (old, new) = (&state.old, &state.new);
     match old.config_dir == new.config_dir || old.config_dir.starts_with(&old.data_dir) {
         true => Ok(()),
-        false => copy(&old.config_dir, &new.config_dir, state, |_| false),
+        false => copy(&old.config_dir, &new.config_dir, state, new, |_| false),
     }
 }
 
-fn copy(from: &Path, to: &Path, state: &State, skips: fn(&str) -> bool) -> Result<()> {
-    let work = || -> Result<()> {
-        fs::create_dir_all(to)?;
-        for entry in fs::read_dir(from)? {
-            let entry = entry?;
-            let (source, target, meta) =
-                (entry.path(), to.join(entry.file_name()), entry.metadata()?);
-            if skips(&entry.file_name().to_string_lossy()) {
-                continue;
-            }
-            if meta.is_dir() {
-                copy(&source, &target, state, |_| false)?;
-            } else if meta.is_symlink() && !target.is_symlink() {
-                crate::postgres::pgdata::remove_durably(&target)?;
-                std::os::unix::fs::symlink(fs::read_link(&source)?, &target)?;
-                sync_parent(&target)?;
-            } else if meta.is_file() && meta.len() <= BYTES_MAX {
-                // PostgreSQL accepts a group-readable key only from root, and the copy belongs to this user.
-                let mode = meta.mode() & if meta.uid() == 0 { 0o700 } else { 0o777 };
-                write_durably(&target, &with_new_paths(fs::read(&source)?, state), mode)?;
-            }
-        }
-        Ok(sync_parent(to)?)
+fn copy(
+    from: &Path,
+    to: &Path,
+    state: &State,
+    layout: &Layout,
+    skips: fn(&str) -> bool,
+) -> Result<()> {
+    let moved = Move {
+        from: state.old.clone(),
+        to: layout.clone(),
     };
-    work().with_context(|| {
+    own_files::copy(from, to, Some(&moved), skips).with_context(|| {
         format!(
             "could not copy the files of {} to {}",
             from.display(),
             to.display()
         )
     })
-}
-
-fn with_new_paths(content: Vec<u8>, state: &State) -> Vec<u8> {
-    let mut text = match String::from_utf8(content) {
-        Ok(text) => text,
-        Err(binary) => return binary.into_bytes(),
-    };
-    let moved = Move {
-        from: state.old.clone(),
-        to: state.new.clone(),
-    };
-    for (_, from, to) in moved.changes() {
-        for end in ['/', '\''] {
-            text = text.replace(
-                &format!("'{}{end}", from.display()),
-                &format!("'{}{end}", to.display()),
-            );
-        }
-    }
-    text.into_bytes()
 }

@@ -1,9 +1,9 @@
 //! Exchanges the old and the new data directory. Which directories exist shows how far an earlier attempt has come.
 
-use super::state::{State, create_private};
-use crate::postgres::pgdata::{look, remove_durably, sync_parent};
+use super::state::{Places, State, create_private};
+use crate::postgres::pgdata::{look, own_files, remove_durably, sync_parent};
 use anyhow::{Context, Result};
-use garden_config::layout::{MOVE_FILE, PROCEDURE_FILE, beside};
+use garden_config::layout::{MOVE_FILE, OWN_FILES, PROCEDURE_FILE, beside};
 use proto::core::seen::DataDir;
 use std::fs;
 use std::io::ErrorKind;
@@ -44,31 +44,105 @@ pub(super) fn size(dir: &Path) -> u64 {
 
 /// Sets the old data aside. A member without a staged directory has no data afterwards, and clones the leader.
 pub(super) fn switch(state: &mut State) -> Result<()> {
-    if !state.switched {
-        set_aside(&state.old.data_dir, &state.before())?;
+    for at in state.places() {
+        if !state.switched {
+            set_aside(&at.old, &at.before)?;
+        }
+        if at.staging.exists() {
+            rename(&at.staging, &at.new)?;
+        } else if at.abandoned.exists() && !at.new.exists() {
+            // The way back was cancelled after this member had taken it.
+            rename(&at.abandoned, &at.new)?;
+        }
     }
-    if state.staging().exists() {
-        rename(&state.staging(), &state.new.data_dir)?;
-    } else if state.abandoned().exists() && !state.new.data_dir.exists() {
-        // The way back was cancelled after this member had taken it.
-        rename(&state.abandoned(), &state.new.data_dir)?;
-    }
+    relink_wal(state)?;
     state.use_paths(true)
 }
 
 /// Reverses [`switch`]. Old data that is `spoiled` shares files with a server of the new version that may have run,
 /// so it stays aside.
 pub(super) fn switch_back(state: &mut State, spoiled: bool) -> Result<()> {
-    if state.switched || state.before().exists() {
-        set_aside(&state.new.data_dir, &state.abandoned())?;
-        if !spoiled && state.before().exists() {
-            rename(&state.before(), &state.old.data_dir)?;
+    for at in state
+        .places()
+        .filter(|at| state.switched || at.before.exists())
+    {
+        set_aside(&at.new, &at.abandoned)?;
+        if !spoiled && at.before.exists() {
+            rename(&at.before, &at.old)?;
         }
     }
+    relink_wal(state)?;
     if !spoiled {
         enable(&state.old.data_dir)?;
     }
     state.use_paths(false)
+}
+
+/// Points each data directory to its own WAL again, after both were renamed.
+fn relink_wal(state: &State) -> Result<()> {
+    let Some(wal) = state.wal() else {
+        return Ok(());
+    };
+    let data = state.data();
+    for (dir, target) in [
+        (data.old, wal.old),
+        (data.new, wal.new),
+        (data.before, wal.before),
+        (data.abandoned, wal.abandoned),
+    ] {
+        let link = dir.join("pg_wal");
+        if link.is_symlink() {
+            own_files::link(&target, &link)?;
+        }
+    }
+    Ok(())
+}
+
+/// Gives a restored backup its own WAL directory. A link in the backup leads to that of a running server.
+pub(super) fn stage_wal(state: &State) -> Result<()> {
+    let inside = state.staging().join("pg_wal");
+    if inside.is_symlink() {
+        fs::remove_file(&inside)?;
+    }
+    create_private(&inside)?;
+    let Some(wal) = state.wal() else {
+        return Ok(());
+    };
+    create_private(&wal.staging)?;
+    for entry in fs::read_dir(&inside)? {
+        let entry = entry?;
+        if entry.file_type()?.is_file() {
+            fs::copy(entry.path(), wal.staging.join(entry.file_name()))?;
+        }
+    }
+    remove(&inside)?;
+    Ok(own_files::link(&wal.staging, &inside)?)
+}
+
+/// Removes the new data before it was used.
+pub(super) fn remove_staged(state: &State) -> Result<()> {
+    state.places().try_for_each(|at| remove(&at.staging))
+}
+
+/// One sentence for each directory that [`end`] would remove.
+pub(super) fn describe_unused(state: &State) -> Vec<String> {
+    let in_use = state.layouts().to.data_dir;
+    let unused = state
+        .places()
+        .flat_map(Places::unused)
+        .filter(|dir| dir.exists());
+    let describe = |dir: std::path::PathBuf| {
+        let text = format!(
+            "--finish deletes {} ({} MB)",
+            dir.display(),
+            size(&dir) >> 20
+        );
+        match own_files::only_in(&dir, &in_use).join(", ").as_str() {
+            "" => format!("{text}."),
+            names => format!("{text}, which alone has {names}."),
+        }
+    };
+    unused.map(describe).collect()
 }
 
 /// Whether [`switch_back`] would find the old data and its programs.
@@ -98,12 +172,13 @@ pub(super) fn enable(data_dir: &Path) -> Result<()> {
 
 /// Removes the data that is not in use, and then the state. `outdated`: the configuration names the unused paths.
 pub(super) fn end(state: &State, outdated: bool) -> Result<()> {
-    for dir in [
-        state.staging(),
-        state.before(),
-        state.abandoned(),
-        state.work(),
-    ] {
+    let own = [&state.old, &state.new].map(|layout| beside(&layout.data_dir, OWN_FILES));
+    for dir in state
+        .places()
+        .flat_map(Places::unused)
+        .chain(own)
+        .chain([state.work()])
+    {
         remove(&dir)?;
     }
     let (old, new, moved) = (&state.old, &state.new, state.layouts());
@@ -115,6 +190,7 @@ pub(super) fn end(state: &State, outdated: bool) -> Result<()> {
     }
     if !outdated {
         remove_durably(&beside(&moved.from.data_dir, MOVE_FILE))?;
+        remove_durably(&beside(&moved.to.data_dir, MOVE_FILE))?;
     }
     Ok(remove_durably(&beside(&moved.to.data_dir, PROCEDURE_FILE))?)
 }

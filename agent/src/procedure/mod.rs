@@ -7,10 +7,12 @@
 mod archive;
 mod config_files;
 mod directories;
+mod examine;
 mod private;
 mod programs;
 mod rehearsal;
 mod restore;
+mod review;
 mod state;
 mod steps;
 mod survey;
@@ -19,4 +21,5 @@ mod worker;
 
 pub use state::State;
 pub use steps::{Order, position};
+pub use survey::obstacles_to_a_restore;
 pub use worker::{Progress, Worker};

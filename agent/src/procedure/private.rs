@@ -20,9 +20,8 @@ use tokio_postgres::Client;
 pub(super) const PORT: u16 = 50432;
 
 /// They are passed on the command line, where they also override `postgresql.auto.conf`.
-const ISOLATION: [&str; 22] = [
+const ISOLATION: [&str; 21] = [
     "listen_addresses=",
-    "ssl=off",
     "synchronous_standby_names=",
     "archive_command=",
     "archive_cleanup_command=",
@@ -55,6 +54,8 @@ pub(super) struct Private {
     pub work: PathBuf,
     /// The member's configuration, for the libraries and limits that the data needs.
     pub config_file: PathBuf,
+    /// The server loads the member's certificates and access rules, so a login may fail.
+    pub as_member: bool,
 }
 
 impl Private {
@@ -66,12 +67,17 @@ impl Private {
         let paths = [
             ("config_file", self.config_file.clone()),
             ("data_directory", self.programs.ctx.data_dir()),
-            ("hba_file", self.work.join("hba")),
-            ("ident_file", self.work.join("ident")),
             ("external_pid_file", self.work.join("pid")),
             ("unix_socket_directories", self.work.clone()),
         ];
         let mut all = Vec::from(paths.map(|(name, path)| format!("{name}={}", path.display())));
+        if !self.as_member {
+            all.extend(
+                ["hba", "ident"]
+                    .map(|name| format!("{name}_file={}", self.work.join(name).display())),
+            );
+            all.push("ssl=off".into());
+        }
         all.push(format!("port={PORT}"));
         all.push(match self.programs.ctx.major_version().await? {
             // Debian's directory for statistics would be shared with the running server.
@@ -133,7 +139,12 @@ impl Private {
             }
             programs.pause().await?;
         }
-        let cause = [self.logged("PANIC:"), self.logged("FATAL:")].concat();
+        let cause = [
+            self.logged("PANIC:"),
+            self.logged("FATAL:"),
+            self.logged("could not open configuration file"),
+        ]
+        .concat();
         if cause.is_empty() {
             started?;
         }
@@ -164,19 +175,29 @@ impl Private {
         Ok(())
     }
 
+    /// Stops the server without writing its buffers, also in a step that is cancelled.
+    pub async fn abort(&self) {
+        while let Some(pid) = pgdata::running_postmaster(&self.programs.ctx.data_dir()) {
+            if kill(Pid::from_raw(pid), Signal::SIGQUIT).is_err() {
+                return;
+            }
+            let _ = self.programs.pause().await;
+        }
+    }
+
     /// Stops the server, and removes its data directory.
     pub async fn discard(&self) -> Result<()> {
         self.stop().await?;
         super::directories::remove(&self.programs.ctx.data_dir())
     }
 
-    pub async fn connect(&self, user: &str) -> Result<Client> {
+    pub async fn connect(&self, user: &str, database: &str) -> Result<Client> {
         let credentials = Credentials {
             username: Some(user.to_owned()),
             ..Credentials::default()
         };
         let hosts = [self.work.to_string_lossy().into_owned()];
-        Ok(postgres::direct(&hosts, PORT, "template1", &credentials).await?)
+        Ok(postgres::direct(&hosts, PORT, database, &credentials).await?)
     }
 
     /// `psql`, connected to this server.

@@ -14,6 +14,10 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+/// Overrides the defaults of roles and databases with which a schema could not be dumped or restored.
+const SESSION: &str =
+    "-c default_transaction_read_only=off -c statement_timeout=0 -c lock_timeout=0 -c role=none";
+
 /// What a step works with.
 #[derive(Clone)]
 pub(super) struct Programs {
@@ -50,6 +54,7 @@ impl Programs {
             ..Tool::new(self.ctx.bin(name), args)
         }
         .env("LC_MESSAGES", "C")
+        .env("PGOPTIONS", SESSION)
         .dies_with_us()
     }
 

@@ -4,11 +4,12 @@
 use super::private::Private;
 use super::programs::Programs;
 use super::state::{State, create_private};
-use super::{directories, upgrade};
+use super::{config_files, directories, upgrade};
 use crate::postgres::connect::{self, Role};
 use crate::postgres::upkeep;
 use anyhow::{Context, Result};
-use garden_client::procedure::Report;
+use garden_config::layout::{Layout, with_suffix};
+use proto::procedure::Report;
 
 /// The libraries of C functions that `initdb` has not created.
 const LIBRARIES: &str = "SELECT DISTINCT format('LOAD %L', probin) FROM pg_proc WHERE probin IS NOT NULL AND oid >= 16384";
@@ -26,10 +27,23 @@ pub(super) async fn rehearse(
     state.initdb = upgrade::initdb_options(programs).await?;
     create_private(&state.work())?;
     let old = upgrade::server(programs, state, &state.old, &state.work().join("old"));
-    let new = upgrade::server(programs, state, &state.new, &state.work().join("new"));
+    let scratch = scratch_layout(state);
+    let new = upgrade::server(programs, state, &state.new, &scratch.data_dir);
+    let new_parents: Vec<_> = scratch
+        .data_dir
+        .ancestors()
+        .skip(1)
+        .take_while(|dir| !dir.exists())
+        .collect();
     let work = async {
         old.discard().await?;
         load_libraries(programs, state, &new).await?;
+        config_files::into_scratch(state, &scratch)?;
+        let own = upgrade::server_as_member(programs, state, &scratch);
+        own.start(&SCRATCH)
+            .await
+            .context("the new version does not start with this member's files")?;
+        own.stop().await?;
         if primary {
             report
                 .notes
@@ -39,10 +53,28 @@ pub(super) async fn rehearse(
         Ok(())
     };
     let result = work.await;
-    let (first, second) = (old.stop().await, new.stop().await);
+    let (first, second) = (old.stop().await, new.discard().await);
     first.and(second)?;
     directories::remove(&state.work())?;
+    for dir in new_parents {
+        // It stays if something else uses it by now.
+        let _ = std::fs::remove_dir(dir);
+    }
     result
+}
+
+/// A place beside the new data directory, where relative paths mean the same.
+fn scratch_layout(state: &State) -> Layout {
+    let data_dir = with_suffix(&state.new.data_dir, "rehearsed");
+    let inside = state.old.config_dir.strip_prefix(&state.old.data_dir);
+    Layout {
+        config_dir: inside.map_or_else(
+            |_| state.old.config_dir.clone(),
+            |rest| data_dir.iter().chain(rest).collect(),
+        ),
+        data_dir,
+        bin_dir: state.new.bin_dir.clone(),
+    }
 }
 
 async fn start_new(server: &Private, state: &State) -> Result<()> {
@@ -65,14 +97,18 @@ async fn load_libraries(programs: &Programs, state: &State, new: &Private) -> Re
             ),
         }
     })?;
-    let client = new.connect(upgrade::install_user(state)?).await?;
+    let client = new
+        .connect(upgrade::install_user(state)?, "template1")
+        .await?;
     for (database, load) in upkeep::texts_of_all(&programs.ctx, LIBRARIES)
         .await
         .map_err(anyhow::Error::from_boxed)?
     {
         let loaded = client.batch_execute(&load).await;
         loaded.with_context(|| {
-            format!("install the extensions of database {database} for the new version")
+            format!(
+                "install the extensions of database {database} for the new version, or drop them"
+            )
         })?;
     }
     new.stop().await

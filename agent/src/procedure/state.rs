@@ -2,8 +2,8 @@
 
 use crate::postgres::pgdata::{remove_durably, sync_parent, write_durably};
 use anyhow::{Context, Result};
-use garden_client::procedure::Report;
 use garden_config::layout::{self, Layout, MOVE_FILE, Move, PROCEDURE_FILE, beside, with_suffix};
+use proto::procedure::Report;
 use serde::{Deserialize, Serialize};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -18,6 +18,32 @@ pub(super) enum Staged {
     Upgraded(Report),
     /// The data as of this time, in microseconds.
     Restored(i64, Report),
+}
+
+/// The paths that a directory has in the course of a procedure.
+pub(super) struct Places {
+    pub old: PathBuf,
+    pub new: PathBuf,
+    pub staging: PathBuf,
+    pub before: PathBuf,
+    pub abandoned: PathBuf,
+}
+
+impl Places {
+    fn of(old: &Path, new: &Path) -> Self {
+        Self {
+            old: old.to_owned(),
+            new: new.to_owned(),
+            staging: with_suffix(new, "staged"),
+            before: with_suffix(old, "before"),
+            abandoned: with_suffix(new, "abandoned"),
+        }
+    }
+
+    /// Those that the end of the procedure removes.
+    pub fn unused(self) -> [PathBuf; 3] {
+        [self.staging, self.before, self.abandoned]
+    }
 }
 
 /// A member's part in a procedure.
@@ -35,6 +61,8 @@ pub struct State {
     pub(super) staged: Staged,
     /// The options of `initdb` that match the old cluster.
     pub(super) initdb: Vec<String>,
+    /// The separate WAL directory. The data in use has its WAL there, in either version.
+    pub(super) wal_dir: Option<PathBuf>,
 }
 
 impl State {
@@ -76,7 +104,7 @@ impl State {
         let moved = self.layouts();
         let (from, to) = (&moved.from.data_dir, &moved.to.data_dir);
         if from != to {
-            remove_durably(&beside(to, MOVE_FILE))?;
+            write(to, MOVE_FILE, &moved)?;
         }
         if moved.from != moved.to {
             write(from, MOVE_FILE, &moved)?;
@@ -87,19 +115,34 @@ impl State {
         Ok(())
     }
 
+    /// The places of the data directory.
+    pub(super) fn data(&self) -> Places {
+        Places::of(&self.old.data_dir, &self.new.data_dir)
+    }
+
+    /// The places of a separate WAL directory.
+    pub(super) fn wal(&self) -> Option<Places> {
+        self.wal_dir.as_ref().map(|dir| Places::of(dir, dir))
+    }
+
+    /// Both of them, the WAL first.
+    pub(super) fn places(&self) -> impl Iterator<Item = Places> + use<> {
+        self.wal().into_iter().chain([self.data()])
+    }
+
     /// Where the new data directory is built.
     pub(super) fn staging(&self) -> PathBuf {
-        with_suffix(&self.new.data_dir, "staged")
+        self.data().staging
     }
 
     /// Where the old data directory is kept.
     pub(super) fn before(&self) -> PathBuf {
-        with_suffix(&self.old.data_dir, "before")
+        self.data().before
     }
 
     /// Where the new data directory is kept after `--back`.
     pub(super) fn abandoned(&self) -> PathBuf {
-        with_suffix(&self.new.data_dir, "abandoned")
+        self.data().abandoned
     }
 
     /// The directory for the sockets and logs of private servers.
@@ -118,6 +161,7 @@ impl State {
             switched: false,
             staged: Staged::Nothing,
             initdb: Vec::new(),
+            wal_dir: None,
         }
     }
 }

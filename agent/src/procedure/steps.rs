@@ -2,18 +2,17 @@
 
 use super::programs::Programs;
 use super::state::State;
-use super::{archive, config_files, directories, restore, survey, upgrade};
-use crate::postgres::{PgContext, connect, upkeep};
+use super::{archive, config_files, directories, restore, review, survey, upgrade};
+use crate::postgres::{PgContext, connect};
 use anyhow::{Context, Result, bail, ensure};
-use garden_client::procedure::{Goal, Procedure, Report, Step};
 use garden_config::{Loader, LocalConfig};
+use proto::dcs::ClusterView;
+use proto::procedure::{Goal, Procedure, Report, Stage, Step};
 use proto::wal::Lsn;
 
-const OUTDATED_EXTENSIONS: &str = "SELECT format('ALTER EXTENSION %I UPDATE', name) FROM pg_available_extensions \
-    WHERE installed_version <> default_version";
-
 const POSITION: &str = "SELECT (GREATEST(pg_catalog.pg_last_wal_receive_lsn(), pg_catalog.pg_last_wal_replay_lsn()) \
-    - '0/0')::bigint WHERE pg_catalog.pg_is_in_recovery()";
+    - '0/0')::bigint, EXISTS (SELECT FROM pg_catalog.pg_stat_activity WHERE wait_event = 'RecoveryApplyDelay') \
+    WHERE pg_catalog.pg_is_in_recovery()";
 
 /// A step that `/procedure` allows, with what it needs.
 pub struct Order {
@@ -21,41 +20,55 @@ pub struct Order {
     pub step: Step,
     /// `None` for [`Step::Survey`].
     pub procedure: Option<Procedure>,
-    /// The names of the members that have a key.
-    pub members: Vec<String>,
+    /// The cluster's keys.
+    pub view: ClusterView,
     /// Finds the paths in force, which a step may change.
     pub loader: Loader,
     /// This process runs no HA loop.
     pub parked: bool,
 }
 
-/// The end of the WAL on this standby's disk; `None` if no standby responds.
-pub async fn position(ctx: &PgContext) -> Option<Lsn> {
+/// Carries out [`Step::Position`]; `None` if no standby responds.
+pub async fn position(ctx: &PgContext) -> Option<Report> {
     let row = connect::superuser(ctx)
         .await
         .ok()?
         .query_one(POSITION, &[])
         .await
         .ok()?;
-    u64::try_from(row.try_get::<_, i64>(0).ok()?).ok().map(Lsn)
+    Some(Report {
+        position: u64::try_from(row.try_get::<_, i64>(0).ok()?).ok().map(Lsn),
+        is_delayed: row.try_get(1).ok()?,
+        ..Report::default()
+    })
 }
 
 pub(super) async fn carry_out(programs: &Programs, order: &Order) -> Result<Report> {
     let local = order.loader.load()?;
     let procedure = match (order.step, &order.procedure) {
         (Step::Survey(goal), _) => {
-            return survey::survey(programs, &local, goal, &order.members).await;
+            return survey::survey(programs, &local, goal, &order.view).await;
         }
         (_, procedure) => procedure.as_ref().context("no procedure is in progress")?,
     };
     let data_dir = local.data_dir().context("postgresql.data_dir is not set")?;
     match (State::read(&data_dir)?, order.step) {
+        // The primary archives for another member's copy even if it could not take part in the replacement.
+        (_, Step::Archive) => {
+            let timeline = archive::catch_up(programs).await?;
+            if let (Some(timeline), Goal::Restore(_)) = (timeline, procedure.goal) {
+                archive::await_former_leaders(programs, timeline).await?;
+            }
+        }
         (Some(state), _) if state.id == procedure.id => {
             return with_state(programs, order, procedure, &local, state).await;
         }
-        (None, Step::Begin) => begin(programs, procedure).await?,
+        (None, Step::Begin) => {
+            survey::is_reloaded(&programs.ctx.config(), &local)?;
+            begin(programs, procedure).await?;
+        }
         // The member has not begun, has ended already, or was replaced.
-        (None, Step::Switch | Step::SwitchBack | Step::Unpark | Step::End) => {}
+        (None, Step::Switch | Step::SwitchBack | Step::Unpark) | (_, Step::End) => {}
         _ => bail!(
             "it was replaced during this {}: stop its agent, and name it in --without",
             procedure.goal.command()
@@ -93,20 +106,8 @@ async fn with_state(
     let state = &mut state;
     match (order.step, order.parked, procedure.goal) {
         (Step::Begin, false, _) => state.use_paths(false)?,
-        (Step::Status, ..) => {
-            return Ok(Report {
-                has_old: directories::has_old(state),
-                has_new: (state.switched || order.parked) && !state.abandoned().exists(),
-                ..Report::default()
-            });
-        }
+        (Step::Status, ..) => return status(order, procedure, local, state),
         (Step::Room(bytes), ..) => survey::room(state, bytes)?,
-        (Step::Archive, false, goal) => {
-            let timeline = archive::catch_up(programs).await?;
-            if let (Some(timeline), Goal::Restore(_)) = (timeline, goal) {
-                archive::await_former_leaders(programs, timeline).await?;
-            }
-        }
         (Step::Create, false, Goal::Upgrade(_)) => upgrade::create(programs, state).await?,
         (Step::Create, false, Goal::Restore(time)) => {
             return restore::create(programs, state, time, procedure.system).await;
@@ -124,7 +125,7 @@ async fn with_state(
             state.parked = order.step == Step::Park;
             state.save()?;
         }
-        (Step::Review, false, _) => return review(programs).await,
+        (Step::Review, false, _) => return review::review(programs, procedure).await,
         (Step::End, false, _) => {
             upgrade::server(programs, state, &state.new, &state.staging())
                 .stop()
@@ -143,19 +144,24 @@ async fn with_state(
 }
 
 async fn switch(programs: &Programs, procedure: &Procedure, state: &mut State) -> Result<()> {
-    if procedure.origin.as_str() != programs.ctx.config().name {
+    let is_origin = procedure.origin.as_str() == programs.ctx.config().name;
+    if !is_origin {
         // This member may have been the leader when the preparation began.
-        directories::remove(&state.staging())?;
+        directories::remove_staged(state)?;
     }
     if !state.switched {
         config_files::into_config_dir(state)?;
+        if !is_origin {
+            config_files::save_for_clone(state, &state.new)?;
+        }
     }
     directories::switch(state)?;
-    // Only the leader switches before the commit, where a failure of the command still leads back.
-    if procedure.stage == garden_client::procedure::Stage::Stop {
-        new_archive(programs, state).await?;
+    match procedure.stage {
+        _ if !is_origin || !procedure.goal.is_upgrade() => Ok(()),
+        // The leader switches before the commit, where a failure of the command still leads back.
+        Stage::Stop => new_archive(programs, state).await,
+        _ => upgrade::seal(programs, state).await,
     }
-    Ok(())
 }
 
 async fn switch_back(
@@ -168,10 +174,11 @@ async fn switch_back(
         procedure.goal.is_upgrade(),
     );
     upgrade::stop_servers(programs, state).await?;
-    directories::switch_back(
-        state,
-        upgrades && procedure.back && procedure.origin.as_str() == me,
-    )?;
+    let is_spoiled = upgrades && procedure.back && procedure.origin.as_str() == me;
+    if is_spoiled {
+        config_files::save_for_clone(state, &state.old)?;
+    }
+    directories::switch_back(state, is_spoiled)?;
     if let Some(timeline) = procedure.abandoned.filter(|_| !upgrades) {
         restore::promote_above(&state.old.data_dir, timeline)?;
     }
@@ -205,34 +212,42 @@ async fn new_archive(programs: &Programs, state: &State) -> Result<()> {
         .context("garden.new_archive has failed")
 }
 
-async fn review(programs: &Programs) -> Result<Report> {
-    programs.doing("running ANALYZE");
-    let analyzed = programs
-        .cancel
-        .run_until_cancelled(upkeep::analyze(&programs.ctx))
-        .await
-        .context("the step was cancelled")?;
-    let mut notes = Vec::from_iter(
-        analyzed
-            .err()
-            .map(|why| format!("ANALYZE has failed: {why}.")),
-    );
-    let outdated = upkeep::texts_of_all(&programs.ctx, OUTDATED_EXTENSIONS)
-        .await
-        .map_err(anyhow::Error::from_boxed)?;
-    notes.extend(
-        outdated
-            .iter()
-            .map(|(database, command)| format!("In database {database}, run: {command}")),
-    );
-    notes.extend(
-        archive::catch_up(programs)
-            .await
-            .err()
-            .map(|err| format!("Warning: {err:#}.")),
-    );
-    Ok(Report {
-        notes,
+/// Reports which data this member has. Before `--finish`, also what that would delete, and what speaks against it.
+fn status(
+    order: &Order,
+    procedure: &Procedure,
+    local: &LocalConfig,
+    state: &State,
+) -> Result<Report> {
+    let link = state.layouts().to.data_dir.join("pg_wal");
+    if !order.parked && link.is_symlink() {
+        let real = |path: &std::path::Path| path.canonicalize().ok();
+        let expected = state.wal_dir.as_deref().and_then(real);
+        ensure!(
+            real(&link) == expected,
+            "its WAL directory was moved during this {}: move it back",
+            procedure.goal.command()
+        );
+    }
+    let mut report = Report {
+        has_old: directories::has_old(state),
+        has_new: (state.switched || order.parked) && !state.abandoned().exists(),
         ..Report::default()
-    })
+    };
+    if procedure.stage == Stage::Done {
+        let configured = local
+            .effective(&serde_json::Map::new())?
+            .0
+            .postgresql
+            .bin_dir;
+        let moved = state.layouts();
+        let unused = moved
+            .changes()
+            .filter(|(key, from, _)| *key == "bin_dir" && configured.as_deref() == Some(from));
+        report.obstacles = unused
+            .map(|(key, _, to)| format!("set postgresql.{key} to {}", to.display()))
+            .collect();
+        report.notes = directories::describe_unused(state);
+    }
+    Ok(report)
 }

@@ -1,14 +1,16 @@
 //! Finds what would make a procedure fail on this member, before anything stops.
 
 use super::programs::Programs;
-use super::state::State;
+use super::state::{Places, State};
 use super::{archive, directories, rehearsal};
-use crate::postgres::{connect, pgdata};
+use crate::postgres::{PgContext, connect, pgdata};
 use anyhow::{Context, Result, ensure};
-use garden_client::procedure::{Goal, Report};
 use garden_config::layout::{Layout, Move};
 use garden_config::{AgentConfig, LocalConfig, ReplicaMethod};
 use nix::unistd::{AccessFlags, access};
+use proto::core::seen::Upstream;
+use proto::dcs::ClusterView;
+use proto::procedure::{Goal, Report};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -32,11 +34,56 @@ const FOLLOWERS: &str =
 
 const SLOTS: &str = "SELECT slot_name::text FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary";
 
+/// The state of a member that has not begun, with its WAL directory. Does blocking I/O.
+fn initial(config: &AgentConfig, new: Layout) -> State {
+    let pg = &config.postgresql;
+    let link = pg.data_dir.join("pg_wal");
+    let mut options = pg.basebackup_options.iter().rev();
+    let mut state = State::new(Layout::of(pg), new);
+    state.wal_dir = match link.is_symlink() {
+        true => fs::canonicalize(&link)
+            .or_else(|_| fs::read_link(&link))
+            .ok(),
+        false => options.find_map(|option| Some(option.strip_prefix("--waldir=")?.into())),
+    };
+    state
+}
+
+/// For `doctor`: what would prevent a restore on a member that is configured for it.
+pub async fn obstacles_to_a_restore(ctx: &PgContext) -> Vec<String> {
+    let config = ctx.config();
+    let find = move || {
+        config.commands.restore_method.as_ref()?;
+        let state = initial(&config, Layout::of(&config.postgresql));
+        if State::read(&state.old.data_dir).ok()?.is_some() {
+            return None;
+        }
+        let lack = room(&state, directories::size(&state.old.data_dir)).err();
+        Some(
+            [
+                paths(&state),
+                Vec::from_iter(lack.map(|err| format!("{err:#}"))),
+            ]
+            .concat(),
+        )
+    };
+    let found = garden_client::disk::on_disk(find)
+        .await
+        .flatten()
+        .unwrap_or_default();
+    let advised = |text| {
+        format!(
+            "`gardenctl restore` would be refused: {text}. Correct that, or plan for docs/how-to/restore-by-hand.md"
+        )
+    };
+    found.iter().map(advised).collect()
+}
+
 /// The paths before and after the procedure.
 pub(super) async fn planned(programs: &Programs, goal: Goal) -> Result<State> {
     let old = Layout::of(&programs.ctx.config().postgresql);
     let Goal::Upgrade(to) = goal else {
-        return Ok(State::new(old.clone(), old));
+        return Ok(initial(&programs.ctx.config(), old));
     };
     let from = programs.ctx.major_version().await?;
     ensure!(from < to, "it runs PostgreSQL {from} already");
@@ -55,27 +102,33 @@ pub(super) async fn planned(programs: &Programs, goal: Goal) -> Result<State> {
         "install PostgreSQL {to}: its programs are not in {}",
         bin_dir.display()
     );
-    Ok(State::new(old, new))
+    Ok(initial(&programs.ctx.config(), new))
 }
 
-/// Fails unless the data directory's file system can take `bytes` more.
+/// Fails unless the data directory's file system can take `bytes` more, and that of a separate WAL directory a second one.
 pub(super) fn room(state: &State, bytes: u64) -> Result<()> {
-    let dir = existing(&state.old.data_dir);
-    ensure!(
-        pgdata::has_room(dir, bytes)?,
-        "{} lacks room for {} MB of new data beside the old, and a reserve of 5%",
-        dir.display(),
-        bytes >> 20
-    );
+    let wal = state
+        .wal_dir
+        .iter()
+        .map(|dir| (dir, directories::size(dir)));
+    for (dir, bytes) in wal.chain([(&state.old.data_dir, bytes)]) {
+        let dir = existing(dir);
+        ensure!(
+            pgdata::has_room(dir, bytes)?,
+            "{} lacks room for {} MB of new data beside the old, and a reserve of 5%",
+            dir.display(),
+            bytes >> 20
+        );
+    }
     Ok(())
 }
 
-/// Checks this member. `members` are the names of all members.
+/// Checks this member.
 pub(super) async fn survey(
     programs: &Programs,
     local: &LocalConfig,
     goal: Goal,
-    members: &[String],
+    view: &ClusterView,
 ) -> Result<Report> {
     let mut state = planned(programs, goal).await?;
     let mut report = Report {
@@ -87,11 +140,14 @@ pub(super) async fn survey(
         .obstacles
         .extend(settings(&programs.ctx.config(), local, &state, goal)?);
     let primary = match connect::superuser_to(&programs.ctx, None, "garden-agent procedure").await {
-        Ok(client) => server(programs, &client, &state, members, &mut report).await?,
+        Ok(client) => server(programs, &client, &state, view, &mut report).await?,
         // A restore must also work when no server starts any more.
         Err(_) if !goal.is_upgrade() => false,
         Err(err) => return Err(err).context("PostgreSQL does not accept the agent"),
     };
+    if goal.is_upgrade() && !primary {
+        report.obstacles.extend(refused_clone(programs, view).await);
+    }
     let copied = if primary && goal.is_upgrade() {
         0
     } else {
@@ -118,6 +174,32 @@ pub(super) async fn survey(
     Ok(report)
 }
 
+/// A standby may stream over a connection that it could not open again.
+async fn refused_clone(programs: &Programs, view: &ClusterView) -> Option<String> {
+    let name = view.leader_name()?;
+    let leader = Upstream::Member {
+        name: name.clone(),
+        conn_url: view.member(name)?.conn_url.clone()?,
+    };
+    let error = connect::replication(&programs.ctx, &leader, connect::Role::Replication)
+        .await
+        .err()?;
+    Some(format!(
+        "it could not log in to {name} for its clone: {error}"
+    ))
+}
+
+/// Fails if the agent would restart with other paths or commands, as it does when it is parked.
+pub(super) fn is_reloaded(config: &AgentConfig, local: &LocalConfig) -> Result<()> {
+    let (in_files, _) = local.effective(&serde_json::Map::new())?;
+    ensure!(
+        Layout::of(&in_files.postgresql) == Layout::of(&config.postgresql)
+            && in_files.commands == config.commands,
+        "the agent's configuration files have changed: run `gardenctl reload`"
+    );
+    Ok(())
+}
+
 fn existing(path: &Path) -> &Path {
     path.ancestors().find(|dir| dir.exists()).unwrap_or(path)
 }
@@ -136,24 +218,29 @@ pub(super) fn paths(state: &State) -> Vec<String> {
         }
     };
     let data = &old.data_dir;
-    let is_fixed = data.is_symlink() || device(data) != device(&state.before());
-    refuse(
-        is_fixed,
-        data,
-        "is a mount point or a symbolic link, so it cannot be renamed",
-    );
+    let is_fixed = |at: &Places| at.old.is_symlink() || device(&at.old) != device(&at.before);
+    for at in state.places() {
+        refuse(
+            is_fixed(&at),
+            &at.old,
+            "is a mount point or a symbolic link, so it cannot be renamed",
+        );
+    }
     refuse(
         has_entries(&data.join("pg_tblspc")),
         data,
         "has tablespaces, which are not supported",
     );
     refuse(
-        data.join("pg_wal").is_symlink(),
+        state
+            .wal_dir
+            .as_ref()
+            .is_some_and(|wal| wal.starts_with(data)),
         data,
-        "has a separate WAL directory, which is not supported",
+        "contains the directory to which its pg_wal links, which is not supported",
     );
     refuse(
-        device(&state.before()) != device(&new.data_dir) && !is_fixed,
+        device(&state.before()) != device(&new.data_dir) && !is_fixed(&state.data()),
         &new.data_dir,
         "would be on another file system",
     );
@@ -162,7 +249,10 @@ pub(super) fn paths(state: &State) -> Vec<String> {
         &state.work(),
         "is too long a path for a socket",
     );
-    let mut created = vec![state.staging(), state.before(), state.abandoned()];
+    if let Some(file) = pgdata::own_files::unreadable(data) {
+        refuse(true, &file, "must be readable for the agent");
+    }
+    let mut created: Vec<_> = state.places().flat_map(Places::unused).collect();
     for (from, to) in [(data, &new.data_dir), (&old.config_dir, &new.config_dir)] {
         if from != to {
             created.push(to.clone());
@@ -190,13 +280,9 @@ fn settings(
     state: &State,
     goal: Goal,
 ) -> Result<Vec<String>> {
-    // Parking restarts the agent, which then reads these files.
-    let (in_files, _) = local.effective(&serde_json::Map::new())?;
     let mut found = Vec::new();
-    if Layout::of(&in_files.postgresql) != state.old || in_files.commands != config.commands {
-        found.push(
-            "the agent's configuration files have changed: run `gardenctl reload`".to_owned(),
-        );
+    if let Err(err) = is_reloaded(config, local) {
+        found.push(format!("{err:#}"));
     } else if !goal.is_upgrade()
         && !config
             .commands
@@ -227,7 +313,7 @@ fn settings(
     Ok(found)
 }
 
-async fn texts(client: &Client, query: &str) -> Result<Vec<String>> {
+pub(super) async fn texts(client: &Client, query: &str) -> Result<Vec<String>> {
     Ok(client
         .query(query, &[])
         .await?
@@ -241,7 +327,7 @@ async fn server(
     programs: &Programs,
     client: &Client,
     state: &State,
-    members: &[String],
+    view: &ClusterView,
     report: &mut Report,
 ) -> Result<bool> {
     let query = format!(
@@ -255,7 +341,7 @@ async fn server(
     for name in texts(client, FOLLOWERS)
         .await?
         .iter()
-        .filter(|name| !members.contains(name))
+        .filter(|name| view.member(&name.as_str().into()).is_none())
     {
         match upgrades {
             true => report.obstacles.push(format!("{name} replicates from it and is no member: stop it, and create it again afterwards")),
@@ -281,7 +367,7 @@ async fn server(
         report.obstacles.push("the names of WAL files begin again after an upgrade: set garden.new_archive to a command that prepares the archive".to_owned());
     }
     if archives && config.commands.new_archive.is_some() {
-        report.notes.push("garden.new_archive cannot be rehearsed. If its program does not support the new version, the upgrade goes back after the whole pause.".to_owned());
+        report.notes.push("garden.new_archive runs only on the leader, and cannot be rehearsed. If its program does not support the new version, the upgrade goes back after the whole pause.".to_owned());
     }
     let old = state.old.data_dir.to_string_lossy();
     if state.old.data_dir != state.new.data_dir {

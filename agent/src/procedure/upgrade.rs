@@ -5,10 +5,10 @@ use super::programs::Programs;
 use super::state::{Staged, State};
 use super::{config_files, directories};
 use crate::postgres::tool::{self, Tool};
-use crate::postgres::{conf, connect};
+use crate::postgres::{conf, connect, pgdata};
 use anyhow::{Context, Result, bail};
-use garden_client::procedure::Report;
 use garden_config::layout::Layout;
+use proto::procedure::Report;
 use std::fs;
 use std::path::Path;
 
@@ -47,7 +47,45 @@ pub(super) fn server(programs: &Programs, state: &State, layout: &Layout, dir: &
         programs: programs.at(layout, dir),
         work: state.work(),
         config_file: conf::main_file(&old.postgresql),
+        as_member: false,
     }
+}
+
+/// A private server with all files of `layout`, as the member would start it.
+pub(super) fn server_as_member(programs: &Programs, state: &State, layout: &Layout) -> Private {
+    let programs = programs.at(layout, &layout.data_dir);
+    Private {
+        config_file: conf::main_file(&programs.ctx.config().postgresql),
+        programs,
+        work: state.work(),
+        as_member: true,
+    }
+}
+
+/// Starts and stops the upgraded data once, after the commit. `pg_upgrade` leaves a checkpoint of `wal_level = minimal`,
+/// from which a member whose first start was interrupted could not recover.
+pub(super) async fn seal(programs: &Programs, state: &State) -> Result<()> {
+    let dir = &state.new.data_dir;
+    let has_been_a_member = [pgdata::STATE_FILE, "standby.signal"]
+        .iter()
+        .any(|name| dir.join(name).exists());
+    if has_been_a_member || !dir.join("PG_VERSION").exists() {
+        return Ok(());
+    }
+    let server = server_as_member(programs, state, &state.new);
+    server.start(&[]).await?;
+    server.stop().await
+}
+
+/// Creates the empty cluster in the staged directory.
+async fn initdb_staged(programs: &Programs, state: &State) -> Result<()> {
+    let new = server(programs, state, &state.new, &state.staging());
+    new.stop().await?;
+    directories::remove_staged(state)?;
+    let wal = state
+        .wal()
+        .map(|wal| format!("--waldir={}", wal.staging.display()));
+    initdb(&new, state, wal.as_deref().as_slice()).await
 }
 
 /// Replaces the server's data directory with a new cluster.
@@ -172,17 +210,13 @@ fn details(dir: &Path) -> String {
 pub(super) async fn create(programs: &Programs, state: &mut State) -> Result<()> {
     state.initdb = initdb_options(programs).await?;
     state.set_staged(Staged::Nothing)?;
-    initdb(
-        &server(programs, state, &state.new, &state.staging()),
-        state,
-        &[],
-    )
-    .await?;
+    initdb_staged(programs, state).await?;
     state.set_staged(Staged::Empty)
 }
 
 /// Stops the servers that an interrupted `pg_upgrade` has left.
 pub(super) async fn stop_servers(programs: &Programs, state: &State) -> Result<()> {
+    server_as_member(programs, state, &state.new).stop().await?;
     server(programs, state, &state.old, &state.old.data_dir)
         .stop()
         .await?;
@@ -201,7 +235,7 @@ pub(super) async fn convert(programs: &Programs, state: &mut State) -> Result<Re
         Staged::Nothing | Staged::Restored(..) => {
             stop_servers(programs, state).await?;
             directories::enable(&state.old.data_dir)?;
-            initdb(&new, state, &[]).await?;
+            initdb_staged(programs, state).await?;
         }
     }
     state.set_staged(Staged::Nothing)?;

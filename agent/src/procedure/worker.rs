@@ -3,7 +3,7 @@
 use super::programs::Programs;
 use super::steps::{Order, carry_out};
 use crate::postgres::PgContext;
-use garden_client::procedure::{Goal, Report, Step};
+use proto::procedure::{Goal, Report, Step};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 

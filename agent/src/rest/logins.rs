@@ -46,6 +46,12 @@ pub(super) async fn logins(State(shared): State<Arc<Shared>>) -> Answer {
     );
     problems.extend(cache.map(|text| Problem::new(Topic::Other, text)));
     problems.extend(preflight::configuration(shared.state.loader.clone()).await);
+    let obstacles = crate::procedure::obstacles_to_a_restore(postgres).await;
+    problems.extend(
+        obstacles
+            .into_iter()
+            .map(|text| Problem::new(Topic::Other, text)),
+    );
     let refused = refused
         .iter()
         .map(|(name, found)| (name.as_str(), told(found)));

@@ -1,6 +1,6 @@
 //! `POST /garden/procedure`: the steps of `gardenctl upgrade` and `gardenctl restore`.
 //!
-//! Access to the REST API alone cannot replace any data: each request must match `/procedure` in etcd.
+//! Access to the REST API alone cannot replace any data: each request must match `/procedure` or `/rehearsal` in etcd.
 
 use super::RestRequest;
 use super::answer::Answer;
@@ -8,9 +8,9 @@ use super::extract::Body;
 use super::shared::Shared;
 use crate::procedure::{self, Order, Progress};
 use axum::extract::State;
-use garden_client::procedure::{Procedure, RUNNING, Report, Request, Step};
 use proto::dcs::{ClusterView, Snapshot};
 use proto::ids::MemberName;
+use proto::procedure::{Procedure, RUNNING, Report, Request, Step};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
@@ -38,7 +38,7 @@ pub(super) async fn step(State(shared): State<Arc<Shared>>, Body(body): Body) ->
     let mut report = Report::default();
     match step {
         Step::Abstain => {}
-        Step::Position => report.position = procedure::position(ctx).await,
+        Step::Position => report = procedure::position(ctx).await.unwrap_or_default(),
         Step::Park if !parked && shared.published().paused => {
             return Answer::text(
                 409,
@@ -46,11 +46,7 @@ pub(super) async fn step(State(shared): State<Arc<Shared>>, Body(body): Body) ->
             );
         }
         _ => {
-            let members = ClusterView::read(&snapshot)
-                .members
-                .keys()
-                .map(ToString::to_string)
-                .collect();
+            let view = ClusterView::read(&snapshot);
             match worker
                 .advance(
                     ctx,
@@ -58,7 +54,7 @@ pub(super) async fn step(State(shared): State<Arc<Shared>>, Body(body): Body) ->
                     Order {
                         step,
                         procedure,
-                        members,
+                        view,
                         loader,
                         parked,
                     },
@@ -102,7 +98,10 @@ fn admit(
     me: &MemberName,
 ) -> Result<Option<Procedure>, String> {
     match Procedure::read(snapshot)? {
-        None if matches!(request.step, Step::Survey(_)) => Ok(None),
+        None if request.is_permitted_survey(snapshot) => Ok(None),
+        None if matches!(request.step, Step::Survey(_)) => {
+            Err("etcd does not permit this check: another command has taken over, or gardenctl is older than the agent".into())
+        }
         None => Err("etcd shows no upgrade or restore in progress".into()),
         Some(procedure) if procedure.run != request.run => Err(format!(
             "another `gardenctl {}` has taken over",

@@ -34,6 +34,8 @@ pub enum Part {
     Upgrade,
     /// What `gardenctl restore` adds to the time of pgBackRest and recovery.
     Restore,
+    /// `upgrade`, `restore` and `switchover-site` once each on the large database, with what the parts `large` and `upgrade` need.
+    LargeProcedures,
 }
 
 /// Everything that was measured.
@@ -68,7 +70,7 @@ pub async fn run(builder: Builder, parts: &[Part], rounds: usize, shrink: u64) -
     let mut figures = Figures::default();
     for part in parts {
         let builder = match part {
-            Part::Large => large::configure(builder.clone(), shrink),
+            Part::Large | Part::LargeProcedures => large::configure(builder.clone(), shrink),
             _ => builder.clone(),
         };
         let (progress, figures) = (figures.progress, &mut figures);
@@ -78,6 +80,7 @@ pub async fn run(builder: Builder, parts: &[Part], rounds: usize, shrink: u64) -
             Part::Asynchronous => gaps::asynchronous(&cluster.await?, rounds, figures).await?,
             Part::Maintenance => maintenance::measure(&cluster.await?, rounds, figures).await?,
             Part::Large => large::measure(&cluster.await?, rounds, shrink, figures).await?,
+            Part::LargeProcedures => large::procedures::measure(builder, shrink, figures).await?,
             Part::Costs => costs::measure(&cluster.await?, figures).await?,
             Part::Upgrade => procedures::upgrade(builder, rounds, figures).await?,
             Part::Restore => procedures::restore(builder, rounds, figures).await?,

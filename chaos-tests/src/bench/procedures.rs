@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use std::time::Instant;
 
 /// The number that follows `mark` in a command's output.
-fn number_after(printed: &str, mark: &str) -> Result<f64> {
+pub(super) fn number_after(printed: &str, mark: &str) -> Result<f64> {
     let word = printed
         .split_once(mark)
         .and_then(|(_, rest)| rest.split(' ').next());
@@ -17,14 +17,14 @@ fn number_after(printed: &str, mark: &str) -> Result<f64> {
         .with_context(|| format!("no {mark:?} in {printed}"))
 }
 
-async fn clients(cluster: &Cluster) -> Result<(PgBouncer, Pgbench)> {
+pub(super) async fn clients(cluster: &Cluster) -> Result<(PgBouncer, Pgbench)> {
     let bouncer = PgBouncer::start(cluster, 0).await?;
     pgbouncer::register(cluster, &[&bouncer]).await?;
     let clients = Pgbench::new(cluster, bouncer.port).await?;
     Ok((bouncer, clients))
 }
 
-fn note(figures: &mut Figures, what: &str, noticed: &Noticed) {
+pub(super) fn note(figures: &mut Figures, what: &str, noticed: &Noticed) {
     figures.note(&format!("{what}: pause, s"), noticed.pause.as_secs_f64());
     figures.note(
         &format!("{what}: client errors"),

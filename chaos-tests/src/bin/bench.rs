@@ -61,7 +61,7 @@ fn run(args: &Args) -> Result<()> {
     if let Some(postgres) = &args.postgres {
         ours = ours.with_postgres(postgres).context("--postgres")?;
     }
-    if args.parts.contains(&Part::Large) {
+    if args.parts.contains(&Part::Large) || args.parts.contains(&Part::LargeProcedures) {
         chaos_tests::disks::enter()?;
     }
     let runtime = chaos_tests::runtime()?;
@@ -81,7 +81,10 @@ fn run(args: &Args) -> Result<()> {
         let mut parts = args.parts.clone();
         // Patroni has no such commands.
         parts.retain(|part| {
-            !matches!(part, Part::Sites | Part::Upgrade | Part::Restore) || !binaries.is_patroni()
+            !matches!(
+                part,
+                Part::Sites | Part::Upgrade | Part::Restore | Part::LargeProcedures
+            ) || !binaries.is_patroni()
         });
         runtime.block_on(bench::run(builder(binaries), &parts, rounds, args.shrink))
     };

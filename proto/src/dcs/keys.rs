@@ -38,6 +38,8 @@ pub enum Key {
     Hold,
     /// Not in Patroni: the stage of `gardenctl upgrade` or `gardenctl restore`. No rule reads it.
     Procedure,
+    /// Not in Patroni: the request with which those commands may check the members. No rule reads it.
+    Rehearsal,
 }
 
 impl fmt::Display for Key {
@@ -57,6 +59,7 @@ impl fmt::Display for Key {
             Self::Record => f.write_str("record"),
             Self::Hold => f.write_str("hold"),
             Self::Procedure => f.write_str("procedure"),
+            Self::Rehearsal => f.write_str("rehearsal"),
             Self::Fence(name) => write!(f, "fence/{name}"),
         }
     }
@@ -86,6 +89,7 @@ impl Key {
             "record" => Self::Record,
             "hold" => Self::Hold,
             "procedure" => Self::Procedure,
+            "rehearsal" => Self::Rehearsal,
             _ => return None,
         })
     }
@@ -160,6 +164,7 @@ mod tests {
             Key::Record,
             Key::Hold,
             Key::Procedure,
+            Key::Rehearsal,
             Key::Fence("a".into()),
         ];
         for key in all {

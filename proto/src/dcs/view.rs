@@ -245,7 +245,7 @@ impl ClusterView {
                     return Err(problem);
                 }
             },
-            Key::Procedure => {}
+            Key::Procedure | Key::Rehearsal => {}
             Key::Hold => self.hold = Some(HoldEntry::parse(value, entry.modified)?),
             Key::Fence(name) => {
                 self.fences

@@ -50,7 +50,7 @@ pub struct Upgrade {
 
 #[derive(Clone, Debug, Args)]
 pub struct Restore {
-    /// Keep the commits up to this time, such as '2026-11-25 04:05:06+01'. Without a zone it is local time
+    /// Keep the commits up to this time, such as '2026-11-25 04:05:06+01'. Without a zone it is local time. 'latest' is the end of the archive
     #[arg(long, value_name = "TIME", required_unless_present_any = ["back", "finish"])]
     pub to: Option<String>,
     /// The member that restores the backup, and then leads. Default: the leader

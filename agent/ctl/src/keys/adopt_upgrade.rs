@@ -9,20 +9,11 @@ use crate::args::AdoptUpgrade;
 use crate::error::{CtlError, CtlResult, declined, says};
 use crate::output::console::confirm;
 use crate::say;
-use proto::dcs::{ClusterView, Compare, Initialize, Key, Op, RecordEntry, RecordState, Txn};
+use proto::dcs::{ClusterView, Compare, Initialize, Key, RecordEntry, RecordState, Txn};
 use proto::ids::SystemId;
+use proto::procedure::commit::new_identity;
 use std::io::Read;
 use std::path::Path;
-
-/// The etcd keys that an upgrade invalidates: they describe the old WAL, and the upgraded cluster starts on timeline 1.
-const OUTDATED: [Key; 6] = [
-    Key::History,
-    Key::Timeline,
-    Key::Status,
-    Key::LegacyOptime,
-    Key::Sync,
-    Key::Failover,
-];
 
 /// `adopt-upgrade`.
 pub async fn adopt_upgrade(session: &Session, args: AdoptUpgrade) -> CtlResult<()> {
@@ -70,20 +61,6 @@ pub async fn adopt_upgrade(session: &Session, args: AdoptUpgrade) -> CtlResult<(
         "Cluster {scope} has the system identifier {new} now, instead of {old}. Start the agent of {leader} first."
     );
     Ok(())
-}
-
-/// The writes that give a stopped cluster this identifier, and delete what describes its previous data.
-pub fn new_identity(view: &ClusterView, system: SystemId) -> Vec<Op> {
-    let mut writes = vec![Op::put(Key::Initialize, system.to_string())];
-    writes.extend(OUTDATED.map(Op::Delete));
-    writes.extend(
-        view.members
-            .keys()
-            .cloned()
-            .map(Key::Member)
-            .map(Op::Delete),
-    );
-    writes
 }
 
 /// The system identifier and the leader's lease record (`/record` in etcd) of a cluster that was

@@ -1,5 +1,6 @@
 //! Interaction with the operator: output, prompts and timestamps.
 
+use super::moment::{self, Unclear};
 use crate::error::{CtlError, CtlResult, says};
 use crate::output::terminal;
 use garden_report::rest::stamp::Stamp;
@@ -156,58 +157,23 @@ pub fn scheduled(text: &str) -> CtlResult<Option<Stamp>> {
     if text.is_empty() || text == "now" {
         return Ok(None);
     }
-    match parse_moment(text, &TimeZone::system()) {
-        Some(stamp) => Ok(Some(stamp)),
-        None => says(
+    match moment::parse(text, &TimeZone::system()) {
+        Ok(stamp) | Err(Unclear::Ambiguous(stamp)) => Ok(Some(stamp)),
+        Err(unclear) => says(
             format!(
                 "Unable to parse scheduled timestamp ({text}). It should be in an unambiguous format \
                  (e.g. ISO 8601)"
             ),
-            format!("write it like {}, or like 'sunday 03:00'", example_time()),
+            unclear.advice().unwrap_or_else(|| {
+                format!("write it like {}, or like 'sunday 03:00'", example_time())
+            }),
         ),
     }
-}
-
-/// Parses a timestamp; one without a time zone is in `zone`. `None` if the text is not a timestamp.
-pub fn parse_moment(text: &str, zone: &TimeZone) -> Option<Stamp> {
-    let today = Zoned::now().with_time_zone(zone.clone()).date();
-    let stamp = Stamp::parse_loosely(text, today)?;
-    if stamp.micros().is_some() {
-        return Some(stamp);
-    }
-    let local: jiff::civil::DateTime = stamp.render('T').parse().ok()?;
-    let zoned = local.to_zoned(zone.clone()).ok()?;
-    Stamp::parse(&zoned.strftime("%Y-%m-%dT%H:%M:%S%.f%:z").to_string())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn timestamps_without_a_zone_are_local_time() {
-        let zone = TimeZone::fixed(jiff::tz::offset(2));
-        let read = |text: &str| parse_moment(text, &zone).map(|stamp| stamp.render('T'));
-        assert_eq!(
-            read("2031-01-01 00:00:00.123456").as_deref(),
-            Some("2031-01-01T00:00:00.123456+02:00")
-        );
-        assert_eq!(
-            read("2031-01-01T00:00Z").as_deref(),
-            Some("2031-01-01T00:00:00+00:00")
-        );
-        assert!(read("10:30").is_some_and(|text| text.ends_with("T10:30:00+02:00")));
-        assert!(read("9pm").is_some_and(|text| text.ends_with("T21:00:00+02:00")));
-        assert_eq!(read("soon"), None);
-    }
-
-    /// Operators may have `TZ=Asia/Tokyo` in their session. This test needs the time zone database of the system.
-    #[test]
-    fn a_named_time_zone_resolves_to_its_offset() {
-        let tokyo = TimeZone::get("Asia/Tokyo").expect("the package tzdata is installed");
-        let read = parse_moment("2031-01-05 9:00", &tokyo).map(|stamp| stamp.render('T'));
-        assert_eq!(read.as_deref(), Some("2031-01-05T09:00:00+09:00"));
-    }
 
     #[test]
     fn timestamps_have_five_fractional_digits() {

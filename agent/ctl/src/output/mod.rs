@@ -2,5 +2,6 @@
 
 pub mod console;
 pub mod diff;
+pub mod moment;
 pub mod table;
 pub mod terminal;

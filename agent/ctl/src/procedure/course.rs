@@ -1,15 +1,16 @@
-//! What both commands do alike: continue after an interruption, go back, and finish.
+//! What both commands do alike: carry out the work that [`next`] chooses, until it is done or refused.
 
-use super::run::{Run, primary, stored};
-use super::{commit, status};
+use super::run::{Run, facts, keys, stored};
+use super::{plan, status};
 use crate::access::cluster::Cluster;
 use crate::access::session::Session;
 use crate::args::{Course, Group};
 use crate::error::{CtlError, CtlResult, chain, declined, says};
-use crate::output::console::confirm;
+use crate::output::console::{AFTER_INTERRUPT, confirm};
 use crate::say;
-use garden_client::procedure::{Goal, Procedure, Stage, Step};
+use jiff::Timestamp;
 use proto::ids::{MemberName, SystemId};
+use proto::procedure::{Command, Event, Goal, Procedure, Refusal, Stage, Step, Work, commit, next};
 
 /// What a command line finds.
 pub enum Found<'a> {
@@ -29,124 +30,96 @@ pub async fn open<'a>(
     goal: Option<Goal>,
 ) -> CtlResult<Found<'a>> {
     let read = || session.cluster_or(course.cluster_name.as_deref(), Group { group: None });
-    let (cluster, goal) = (
-        read().await?,
-        goal.filter(|_| !course.back && !course.finish),
-    );
-    super::plan::refuse_running(&cluster, course)?;
-    let Some(mut procedure) = stored(&cluster)? else {
-        return match (goal, course.back) {
-            (Some(_), _) => Ok(Found::Nothing(Box::new(cluster))),
-            (None, true) => says(
-                format!("cluster {} has no {name} to go back from", cluster.scope),
-                "it has not begun, or it was cancelled or finished",
-            ),
-            (None, false) => {
-                say!(
-                    "Nothing to do: cluster {} has no unfinished {name}.",
-                    cluster.scope
-                );
-                Ok(Found::Handled)
-            }
-        };
+    let cluster = read().await?;
+    let command = match goal {
+        _ if course.back => Command::Back,
+        Some(goal) if !course.finish => Command::To(goal),
+        _ => Command::Finish,
     };
-    let is_early = course.finish && !matches!(procedure.stage, Stage::Done | Stage::Finish);
-    let revoked = revocable(course, &procedure).filter(|_| goal == Some(procedure.goal));
-    let revokes = revoked.is_some();
-    if procedure.goal.command() != name
-        || course.dry_run
-        || is_early
-        || goal.is_some_and(|goal| !revokes && !continues(&procedure, goal))
-    {
-        return says(
-            format!("`{}` is not finished", status::command(procedure.goal)),
-            status::next(&procedure),
-        );
-    }
-    procedure.goal = goal.unwrap_or(procedure.goal);
-    if goal.is_some() && procedure.back && !revokes {
-        keep_new_data(&cluster, &mut procedure);
-    }
+    plan::refuse_running(&cluster, course)?;
+    let Some(procedure) = stored(&cluster)? else {
+        return without_procedure(cluster, command, name);
+    };
+    let facts = facts(&cluster, &course.without);
+    let is_ours = procedure.goal.command() == name && !course.dry_run;
+    let first = if is_ours {
+        next(&procedure, command, &facts)
+    } else {
+        Err(Refusal::Unfinished)
+    };
+    let first = first.or_else(|refusal| {
+        let mut advice = status::next(&procedure, &facts);
+        if procedure.goal.is_upgrade() && name == "restore" {
+            advice += &format!(". To get data back meanwhile, see {}", plan::by_hand(name));
+        }
+        says(status::refused(&procedure, refusal), advice)
+    })?;
     // The question comes before the claim, which ends a command that is still running.
-    let turns = course.back && gives_up_writes(&cluster, course, &procedure)?;
+    if first == Work::Turn {
+        confirm_way_back(&cluster, course, &procedure)?;
+    }
     let mut run = Run::claim(session, course, cluster, procedure).await?;
-    let result = match (goal, revoked) {
-        (None, _) if course.back => run.back(turns).await,
-        (None, _) => run.finish().await,
-        (Some(_), Some(new_data)) => run.revoke_back(new_data).await,
-        (Some(_), None) => run.settle().await,
+    let result = match command {
+        Command::To(_) => run.settle(command).await,
+        Command::Back | Command::Finish => run.conclude(command, first).await,
     };
     run.advised(result)?;
-    Ok(match (goal, run.procedure.stage) {
-        (None, _) => Found::Handled,
-        (Some(_), Stage::Finish) => Found::Nothing(Box::new(read().await?)),
-        (Some(_), _) => Found::Begun(Box::new(run)),
+    Ok(match (command, run.procedure.stage) {
+        (Command::Back | Command::Finish, _) => Found::Handled,
+        (Command::To(_), Stage::Finish) => Found::Nothing(Box::new(read().await?)),
+        (Command::To(_), _) => Found::Begun(Box::new(run)),
     })
 }
 
-/// Whether a command for `goal` may take over. A restore can try another time until the cluster stops.
-fn continues(procedure: &Procedure, goal: Goal) -> bool {
-    procedure.abandoned.is_none()
-        && (procedure.goal == goal || (!goal.is_upgrade() && procedure.stage == Stage::Prepare))
-}
-
-/// Cancels a `--back` that has not committed.
-fn keep_new_data(cluster: &Cluster, procedure: &mut Procedure) {
-    (procedure.stage, procedure.back) = (Stage::Start, false);
-    procedure.leader = last_leader(cluster, procedure);
-}
-
-/// The member that has led last with the new data, or that was to lead first.
-pub fn last_leader(cluster: &Cluster, procedure: &Procedure) -> MemberName {
-    let record = cluster.view.record.as_ref().map(|entry| &entry.record);
-    let since = record.filter(|record| Some(record.epoch) != procedure.stopped);
-    since
-        .map_or(&procedure.leader, |record| &record.owner)
-        .clone()
-}
-
-/// The identifier and the last leader of the new data, if `--to` may cancel a `--back` that has committed. The member
-/// that was to lead with the old data must be given up.
-pub fn revocable(course: &Course, procedure: &Procedure) -> Option<(SystemId, MemberName)> {
-    let is_out = |name: &MemberName| course.without.contains(&name.to_string());
-    let waits = matches!(procedure.stage, Stage::Stop | Stage::Start) && is_out(&procedure.leader);
-    let new_data = procedure.new_data.clone();
-    new_data.filter(|(_, last)| waits && !is_out(last))
-}
-
-/// Whether `--back` needs a commit of its own. The operator must agree to that.
-fn gives_up_writes(cluster: &Cluster, course: &Course, procedure: &Procedure) -> CtlResult<bool> {
-    let has_lost_reserve = procedure.stage == Stage::Start
-        && course.without.contains(&procedure.leader.to_string())
-        && primary(cluster).is_none();
-    if !matches!(procedure.stage, Stage::Start | Stage::Done)
-        || (procedure.back && !has_lost_reserve)
-    {
-        return Ok(false);
+fn without_procedure<'a>(cluster: Cluster, command: Command, name: &str) -> CtlResult<Found<'a>> {
+    let scope = &cluster.scope;
+    match command {
+        Command::To(_) => Ok(Found::Nothing(Box::new(cluster))),
+        Command::Back => says(
+            format!("cluster {scope} has no {name} to go back from"),
+            "it has not begun, or it was cancelled or finished",
+        ),
+        Command::Finish => {
+            say!("Nothing to do: cluster {scope} has no unfinished {name}.");
+            Ok(Found::Handled)
+        }
     }
+}
+
+fn confirm_way_back(cluster: &Cluster, course: &Course, procedure: &Procedure) -> CtlResult<()> {
+    let time = procedure
+        .committed
+        .and_then(|at| Timestamp::from_millisecond(at.0).ok());
+    let date = time.map_or_else(String::new, |time| {
+        time.strftime(" of %F %T UTC").to_string()
+    });
     say!(
-        "Going back gives up all writes since the {}, and empties unlogged tables.",
+        "Going back gives up all writes since the {}{date}, and empties unlogged tables.",
         procedure.goal.command()
     );
     let mut config = cluster.config.clone();
     config.synchronous_mode_strict ^= procedure.strict_meanwhile.is_some();
-    super::plan::without_standby(&config).inspect(|text| say!("{text}"));
+    plan::without_standby(&config).inspect(|text| say!("{text}"));
     match course.force.force || confirm("Are you sure you want to go back?")? {
-        true => Ok(true),
+        true => Ok(()),
         false => declined("Aborted, nothing was changed"),
     }
 }
 
 impl Run<'_> {
+    /// What the operator can do next.
+    pub fn advice(&self) -> String {
+        status::next(&self.procedure, &self.facts)
+    }
+
     /// Adds the operator's next command to an error.
     pub fn advised(&self, result: CtlResult<()>) -> CtlResult<()> {
         match result {
             Err(err) if self.procedure.stage != Stage::Finish => match err.advice() {
-                Some(advice) => says(
-                    chain(&err),
-                    format!("{advice}. Then {}", status::next(&self.procedure)),
-                ),
-                None => Err(err),
+                Some(advice) if advice != self.advice() => {
+                    says(chain(&err), format!("{advice}. Then {}", self.advice()))
+                }
+                _ => Err(err),
             },
             other => other,
         }
@@ -157,19 +130,132 @@ impl Run<'_> {
         Ok(self.course.force.force || confirm(question)?)
     }
 
-    /// Completes an interrupted cancellation. An upgrade whose leader was replaced meanwhile must begin again, too.
-    async fn settle(&mut self) -> CtlResult<()> {
-        if self.procedure.stage == Stage::Undo || self.has_lost_origin() {
-            self.undo().await?;
+    /// Updates the facts, and returns the next work of this command.
+    async fn choose(&mut self, command: Command) -> CtlResult<Work> {
+        self.refresh().await?;
+        // Otherwise clients wait, and nothing depends on a primary.
+        if self.stopped_at.is_none() || self.procedure.stage == Stage::Done {
+            self.agents.session.refresh(&mut self.cluster).await;
         }
-        if self.procedure.stage == Stage::Finish {
-            self.end().await?;
+        self.facts = facts(&self.cluster, &self.course.without);
+        if let Ok(Work::Turn | Work::StopBack(_)) = next(&self.procedure, command, &self.facts) {
+            let mut reports = self.agents.all(Step::Status, None).await?;
+            reports.retain(|_, report| !report.has_old);
+            self.facts.lack_old = reports.into_keys().collect();
+        }
+        next(&self.procedure, command, &self.facts)
+            .or_else(|refusal| says(status::refused(&self.procedure, refusal), self.advice()))
+    }
+
+    /// Completes what an earlier command has left in the way of `--to`, such as a cancellation.
+    async fn settle(&mut self, command: Command) -> CtlResult<()> {
+        loop {
+            match self.choose(command).await? {
+                Work::Record(event) => self.record(event).await?,
+                Work::RevokeBack(system, leader) => self.revoke_back(system, leader).await?,
+                Work::Undo => self.undo().await?,
+                Work::End => return self.end().await,
+                _ => return Ok(()),
+            }
+        }
+    }
+
+    /// Carries out `--to`. `prepare` creates the new data, and begins the stop.
+    pub async fn complete(
+        &mut self,
+        prepare: impl AsyncFn(&mut Self) -> CtlResult<()>,
+    ) -> CtlResult<()> {
+        loop {
+            match self.choose(Command::To(self.procedure.goal)).await? {
+                Work::Prepare => prepare(self).await?,
+                Work::Stop => {
+                    warn_on_interrupt();
+                    if let Err(err) = self.stop(None).await {
+                        self.after_failed_stop(err).await?;
+                    }
+                }
+                Work::Start => {
+                    warn_on_interrupt();
+                    self.start().await?;
+                }
+                Work::Join => return self.join(self.agents.urls.keys()).await,
+                // After `settle`, only a change of leader can make `next` turn round.
+                _ => {
+                    let text = format!("{} is no longer the leader", self.procedure.origin);
+                    let advice = String::from("run the command again");
+                    return self
+                        .after_failed_stop(CtlError::Says { text, advice })
+                        .await;
+                }
+            }
+        }
+    }
+
+    /// A failure before the commit leads back. Only etcd knows whether the commit has happened.
+    async fn after_failed_stop(&mut self, err: CtlError) -> CtlResult<()> {
+        if self.refresh().await.is_err() {
+            return Err(err);
+        }
+        if self.procedure.stage == Stage::Start {
+            return Ok(());
+        }
+        say!("Failed: {}", chain(&err));
+        self.record(Event::Cancelled).await?;
+        self.settle(Command::To(self.procedure.goal)).await?;
+        let name = self.procedure.goal.command();
+        says(
+            format!("the {name} has failed, and the cluster has its old data"),
+            err.advice().unwrap_or("correct the cause"),
+        )
+    }
+
+    /// Carries out `--back` or `--finish`. The operator has agreed to the work `first`.
+    async fn conclude(&mut self, command: Command, first: Work) -> CtlResult<()> {
+        loop {
+            match self.choose(command).await? {
+                Work::Record(event) => self.record(event).await?,
+                Work::Undo => self.undo().await?,
+                Work::Turn if first == Work::Turn => self.begin_stop(true).await?,
+                Work::StopBack(reserve) => {
+                    warn_on_interrupt();
+                    self.stop(Some(reserve)).await?;
+                }
+                Work::Start => {
+                    warn_on_interrupt();
+                    self.start().await?;
+                }
+                Work::Join => {
+                    self.join(self.agents.urls.keys()).await?;
+                    say!(
+                        "The cluster runs with its old data. Make a full backup; {}.",
+                        self.advice()
+                    );
+                    return Ok(());
+                }
+                Work::Release => self.release().await?,
+                Work::End => break,
+                _ => {
+                    return says(
+                        "the cluster has changed meanwhile",
+                        "check it with `gardenctl list`",
+                    );
+                }
+            }
+        }
+        self.end().await?;
+        match (self.procedure.stopped, self.procedure.back) {
+            (None, _) => say!(
+                "The {} is cancelled, and the cluster has its old data.",
+                self.procedure.goal.command()
+            ),
+            (Some(_), true) => say!("The abandoned data is removed."),
+            (Some(_), false) => say!("The old data is removed."),
         }
         Ok(())
     }
 
     /// Commits the new data again, if all members that take part still have it.
-    async fn revoke_back(&mut self, (system, leader): (SystemId, MemberName)) -> CtlResult<()> {
+    async fn revoke_back(&mut self, system: SystemId, leader: MemberName) -> CtlResult<()> {
         let reports = self.agents.all(Step::Status, None).await?;
         if let Some((name, _)) = reports.iter().find(|(_, report)| !report.has_new) {
             return says(
@@ -195,110 +281,42 @@ impl Run<'_> {
             }
         }
         let urls = self.procedure.members.clone();
-        let change = |next: &mut Procedure| {
-            (next.stage, next.back, next.leader) = (Stage::Start, false, leader.clone());
-            (next.abandoned, next.new_data) = (None, None);
-        };
-        self.save_with(change, |cluster| {
-            Ok(commit::adopt(cluster, system, (&leader, &urls), None))
+        self.record_with(Event::NewDataKept(leader.clone()), |cluster| {
+            Ok(commit::adopt(keys(cluster), system, (&leader, &urls), None))
         })
         .await
     }
 
-    /// Carries out the stages from `Stop` to `Done`.
-    pub async fn complete(&mut self) -> CtlResult<()> {
-        crate::output::console::AFTER_INTERRUPT.get_or_init(
-            || "writes may stay stopped until you run the command again, or with --back",
-        );
-        if self.procedure.stage == Stage::Stop
-            && let Err(err) = self.stop().await
-        {
-            self.after_failed_stop(err).await?;
+    /// Names what `--finish` deletes, and asks.
+    async fn release(&mut self) -> CtlResult<()> {
+        // A member that was replaced has nothing to report, and one that is down fails below.
+        let results = self.agents.each(Step::Status, None).await.into_iter();
+        let reports = results
+            .filter_map(|(name, report)| Some((name, report.ok()?)))
+            .collect();
+        if let Some(obstacles) = plan::obstacles(&reports) {
+            return says(
+                format!("a member would not start again:\n  {obstacles}"),
+                "correct its file",
+            );
         }
-        match self.procedure.stage {
-            Stage::Start => self.start().await,
-            // A member that was left out may have returned.
-            _ => self.join(self.agents.urls.keys()).await,
+        plan::print_notes(&reports);
+        if !self.approved(
+            "Are you sure you want to remove the data that was set aside on all members?",
+        )? {
+            return declined("Aborted, nothing was removed");
         }
+        self.join(self.agents.urls.keys()).await?;
+        self.record(Event::Finishing).await
     }
 
-    /// A failure before the commit leads back. Only etcd knows whether the commit has happened.
-    async fn after_failed_stop(&mut self, err: CtlError) -> CtlResult<()> {
-        if self.procedure.back || self.refresh().await.is_err() {
-            return Err(err);
-        }
-        if self.procedure.stage == Stage::Start {
-            return Ok(());
-        }
-        say!("Failed: {}", chain(&err));
-        self.enter(Stage::Undo).await?;
-        self.settle().await?;
-        let name = self.procedure.goal.command();
-        says(
-            format!("the {name} has failed, and the cluster has its old data"),
-            err.advice().unwrap_or("correct the cause"),
-        )
-    }
-
-    async fn back(&mut self, turns: bool) -> CtlResult<()> {
-        let name = self.procedure.goal.command();
-        match (self.procedure.stage, self.procedure.back) {
-            (Stage::Finish, _) if self.procedure.stopped.is_some() => {
-                return says(
-                    "--finish has begun to remove the data",
-                    status::next(&self.procedure),
-                );
-            }
-            _ if turns => self.begin_stop(true, true).await?,
-            (_, true) => {}
-            (stage, false) => {
-                if matches!(stage, Stage::Stop | Stage::Undo) {
-                    self.undo().await?;
-                }
-                self.end().await?;
-                say!("The {name} is cancelled, and the cluster has its old data.");
-                return Ok(());
-            }
-        }
-        self.complete().await?;
-        say!(
-            "The cluster runs with its old data. Make a full backup; {}.",
-            status::next(&self.procedure)
-        );
-        Ok(())
-    }
-
-    async fn finish(&mut self) -> CtlResult<()> {
-        if self.procedure.stage == Stage::Done {
-            if primary(&self.cluster).is_none() {
-                return says(
-                    "the cluster has no primary, so the data that was set aside may still be needed",
-                    "see `gardenctl explain`",
-                );
-            }
-            if !self.approved(
-                "Are you sure you want to remove the data that was set aside on all members?",
-            )? {
-                return declined("Aborted, nothing was removed");
-            }
-            self.complete().await?;
-        }
-        self.end().await?;
-        say!(
-            "The {} data is removed.",
-            if self.procedure.back {
-                "abandoned"
-            } else {
-                "old"
-            }
-        );
-        Ok(())
-    }
-
-    /// Carries out the stage `Finish`.
-    pub async fn end(&mut self) -> CtlResult<()> {
-        self.enter(Stage::Finish).await?;
-        super::plan::print_notes(&self.agents.all(Step::End, None).await?);
+    async fn end(&mut self) -> CtlResult<()> {
+        plan::print_notes(&self.agents.all(Step::End, None).await?);
         self.close().await
     }
+}
+
+fn warn_on_interrupt() {
+    AFTER_INTERRUPT
+        .get_or_init(|| "writes may stay stopped until you run the command again, or with --back");
 }

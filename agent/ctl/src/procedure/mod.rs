@@ -8,9 +8,9 @@
 //!
 //! The stage is stored in `/procedure`, and every step can be repeated, so the same command continues from any host.
 //! The commit is one etcd transaction, which changes the stage together with the cluster's identity.
+//! [`proto::procedure::next`] chooses the work, and this module carries it out.
 
 mod agents;
-mod commit;
 mod course;
 mod plan;
 mod restore;

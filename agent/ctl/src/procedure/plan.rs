@@ -6,11 +6,11 @@ use crate::access::session::Session;
 use crate::args::Course;
 use crate::error::{CtlResult, says};
 use crate::say;
-use garden_client::procedure::{Goal, Procedure, Report, Stage, Step};
 use proto::config::{ClusterConfig, Tags};
 use proto::core::judge::tenure;
-use proto::dcs::Initialize;
+use proto::dcs::{Initialize, Key, Op, Txn};
 use proto::ids::MemberName;
+use proto::procedure::{Goal, Procedure, Report, Request, Stage, Step};
 use std::collections::BTreeMap;
 
 /// The result of one step on each member.
@@ -126,18 +126,44 @@ pub fn draft(
         system,
         poolers: serde_json::Value::Null,
         strict_meanwhile: None,
+        committed: None,
     })
 }
 
-/// Asks all members, and fails with all their obstacles at once.
-pub async fn survey(session: &Session, procedure: &Procedure) -> CtlResult<Reports> {
+/// The page with the steps that replace this command.
+pub fn by_hand(command: &str) -> &'static str {
+    match command {
+        "upgrade" => "docs/how-to/major-upgrade-by-hand.md",
+        _ => "docs/how-to/restore-by-hand.md",
+    }
+}
+
+/// Asks all members, and fails with all their obstacles at once. With `only`, those of the others are left in the reports.
+pub async fn survey(
+    session: &Session,
+    cluster: &Cluster,
+    procedure: &Procedure,
+    only: Option<&MemberName>,
+) -> CtlResult<Reports> {
     let agents = Agents {
         session,
         urls: procedure.members.clone(),
         run: fastrand::u64(..),
     };
+    let request = Request {
+        run: agents.run,
+        step: Step::Survey(procedure.goal),
+    };
+    let permission = Op::put(Key::Rehearsal, serde_json::json!(request).to_string());
+    cluster
+        .commit(&Txn::when(Vec::new(), vec![permission]))
+        .await?;
+    let results = agents.each(request.step, None).await;
+    cluster
+        .commit(&Txn::when(Vec::new(), vec![Op::Delete(Key::Rehearsal)]))
+        .await?;
     let (mut reports, mut advice) = (Reports::new(), String::from("correct the cause"));
-    for (name, result) in agents.each(Step::Survey(procedure.goal), None).await {
+    for (name, result) in results {
         let report = result.unwrap_or_else(|err| {
             advice = err.advice().unwrap_or_default().to_owned();
             let why = err.to_string().replacen(&format!("{name}: "), "", 1);
@@ -148,17 +174,22 @@ pub async fn survey(session: &Session, procedure: &Procedure) -> CtlResult<Repor
         });
         reports.insert(name, report);
     }
-    match grouped(&reports, |report| &report.obstacles).as_slice() {
-        [] => Ok(reports),
-        obstacles => says(
-            format!(
-                "the {} cannot begin, and nothing was changed:\n  {}",
-                procedure.goal.command(),
-                obstacles.join("\n  ")
-            ),
-            advice,
+    let mut needed = reports.clone();
+    needed.retain(|name, _| only.is_none_or(|only| only == name));
+    let command = procedure.goal.command();
+    match obstacles(&needed) {
+        None => Ok(reports),
+        Some(obstacles) => says(
+            format!("the {command} cannot begin, and nothing was changed:\n  {obstacles}"),
+            format!("{advice}, or follow {}", by_hand(command)),
         ),
     }
+}
+
+/// The members' obstacles, as indented lines.
+pub fn obstacles(reports: &Reports) -> Option<String> {
+    let lines = grouped(reports, |report| &report.obstacles);
+    (!lines.is_empty()).then(|| lines.join("\n  "))
 }
 
 /// Each text once, after the names of the members that report it.

@@ -1,30 +1,22 @@
 //! `restore`: recovers a backup beside the running cluster, and replaces the cluster's data if the operator accepts it.
 
 use super::course::{self, Found};
+use super::plan;
 use super::run::{Run, primary};
-use super::{plan, status};
 use crate::access::cluster::Cluster;
 use crate::access::session::Session;
 use crate::args::Restore;
 use crate::error::{CtlError, CtlResult, chain, declined, says};
-use crate::output::console::parse_moment;
+use crate::output::moment;
 use crate::say;
-use garden_client::procedure::{Goal, Procedure, Stage, Step};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use proto::ids::MemberName;
+use proto::procedure::{Goal, LATEST, Procedure, Step};
 
 /// `restore`.
 pub async fn restore(session: &Session, args: Restore) -> CtlResult<()> {
-    let target = args
-        .to
-        .as_deref()
-        .map(|text| target(text, &TimeZone::system(), Timestamp::now()))
-        .transpose()?;
-    let goal = target.map(|(time, echo)| {
-        say!("Target: {echo}.");
-        Goal::Restore(time.as_microsecond())
-    });
+    let goal = args.to.as_deref().map(goal).transpose()?;
     let mut run = match (
         course::open(session, &args.course, "restore", goal).await?,
         goal,
@@ -43,18 +35,32 @@ pub async fn restore(session: &Session, args: Restore) -> CtlResult<()> {
     run.advised(result)?;
     say!(
         "The cluster runs with the restored data. Make a full backup.\n{}.",
-        status::next(&run.procedure)
+        run.advice()
     );
     Ok(())
 }
 
+fn goal(text: &str) -> CtlResult<Goal> {
+    if text.trim().eq_ignore_ascii_case("latest") {
+        say!("Target: the end of the archive.");
+        return Ok(Goal::Restore(LATEST));
+    }
+    let (time, echo) = target(text, &TimeZone::system(), Timestamp::now())?;
+    say!("Target: {echo}.");
+    Ok(Goal::Restore(time.as_microsecond()))
+}
+
 /// The target, and how it was understood.
 fn target(text: &str, zone: &TimeZone, now: Timestamp) -> CtlResult<(Timestamp, String)> {
-    let micros = parse_moment(text, zone).and_then(|stamp| stamp.micros());
+    let parsed = moment::parse(text, zone);
+    if let Some(advice) = parsed.as_ref().err().and_then(moment::Unclear::advice) {
+        return says(format!("{text:?} is ambiguous"), advice);
+    }
+    let micros = parsed.ok().and_then(|stamp| stamp.micros());
     let Some(time) = micros.and_then(|micros| Timestamp::from_microsecond(micros).ok()) else {
         return says(
             format!("{text:?} is not a time"),
-            "write it as in '2026-11-25 04:05:06+01'",
+            "write it as in '2026-11-25 04:05:06+01', or use --to latest",
         );
     };
     let local = time.to_zoned(zone.clone());
@@ -83,7 +89,11 @@ async fn planned(
         .map(MemberName::from)
         .or_else(|| primary(cluster));
     let procedure = plan::draft(cluster, &args.course, goal, origin)?;
-    let (reports, origin) = (plan::survey(session, &procedure).await?, &procedure.origin);
+    let origin = &procedure.origin;
+    // An operator who is asked may only want the copy, which needs no other member.
+    let needs_all = args.course.force.force || args.course.dry_run;
+    let reports =
+        plan::survey(session, cluster, &procedure, (!needs_all).then_some(origin)).await?;
     say!("Plan for cluster {}:", cluster.scope);
     say!("  1. Restore a copy on {origin}, while the cluster keeps running.");
     say!(
@@ -95,6 +105,8 @@ async fn planned(
         say!("  The consumers of the logical slots {slots} need a new copy of the data.")
     });
     plan::print_notes(&reports);
+    plan::obstacles(&reports)
+        .inspect(|lines| say!("The copy can be made, but correct this before step 2:\n  {lines}"));
     Ok(procedure)
 }
 
@@ -121,32 +133,63 @@ async fn forward(run: &mut Run<'_>, args: &Restore) -> CtlResult<()> {
             "remove --member, or cancel it first",
         );
     }
-    if run.procedure.stage == Stage::Prepare {
-        run.agents.all(Step::Begin, None).await?;
-        if let Err(err) = archive_latest_wal(run).await {
-            say!("The archive may lack the latest WAL: {}.", chain(&err));
-        }
-        say!("Restoring a copy on {origin}.");
-        let copy = run.agents.ask(&origin, Step::Create).await.or_else(|err| says(chain(&err), "correct the cause, or choose another time between the end of a backup and the last archived commit"))?;
-        say!(
-            "The restore method and recovery took {:.1} s.",
-            copy.seconds
-        );
-        copy.notes.iter().for_each(|note| say!("  {note}"));
-        run.agents
-            .all(Step::Room(copy.bytes), Some(&origin))
-            .await?;
-        match run
-            .approved("Replace the cluster's data with this copy, and give up all later commits?")
-        {
-            Ok(true) => {}
-            Ok(false) | Err(CtlError::Aborted) => return declined(KEPT),
-            Err(err) => return Err(err),
-        }
-        run.agents.ask(&origin, Step::Seal).await?;
-        run.begin_stop(!args.no_hold, false).await?;
+    run.complete(async |run| prepare(run, args).await).await
+}
+
+async fn prepare(run: &mut Run<'_>, args: &Restore) -> CtlResult<()> {
+    let origin = run.procedure.origin.clone();
+    let mut begun = run.agents.each(Step::Begin, None).await;
+    begun.remove(&origin).transpose()?;
+    let published = run.cluster.view.status.optime;
+    let archived = archive_latest_wal(run).await;
+    if let Err(err) = &archived {
+        say!("The archive may lack the latest WAL: {}.", chain(err));
     }
-    run.complete().await
+    say!("Restoring a copy on {origin}.");
+    let copy = run.agents.ask(&origin, Step::Create).await?;
+    say!(
+        "The restore method and recovery took {:.1} s.",
+        copy.seconds
+    );
+    copy.notes.iter().for_each(|note| say!("  {note}"));
+    // Without a target, PostgreSQL takes any file that it cannot fetch for the end of the archive.
+    if let (Goal::Restore(LATEST), Some(end), Some(published)) =
+        (run.procedure.goal, copy.position, published)
+        && end < published
+    {
+        let text = format!(
+            "the copy ends at {end}, {} kB before the last published position",
+            (published.0 - end.0).div_ceil(1024)
+        );
+        if archived.is_ok() {
+            return says(
+                text,
+                "check restore_command, and whether the archive has a gap",
+            );
+        }
+        say!("Warning: {text}. That WAL was not archived, or restore_command has failed.");
+    }
+    let others = async {
+        run.agents.all(Step::Begin, Some(&origin)).await?;
+        run.agents.all(Step::Room(copy.bytes), Some(&origin)).await
+    };
+    if let Err(err) = others.await {
+        return says(
+            format!(
+                "the copy is open for queries, but cannot replace the cluster's data: {}",
+                chain(&err)
+            ),
+            format!("correct the cause, or follow {}", plan::by_hand("restore")),
+        );
+    }
+    match run.approved("Replace the cluster's data with this copy, and give up all later commits?")
+    {
+        Ok(true) => {}
+        Ok(false) | Err(CtlError::Aborted) => return declined(KEPT),
+        Err(err) => return Err(err),
+    }
+    run.agents.ask(&origin, Step::Seal).await?;
+    run.begin_stop(!args.no_hold).await
 }
 
 const KEPT: &str = "the copy was not accepted, and stays open for queries. The cluster is unchanged.\n\

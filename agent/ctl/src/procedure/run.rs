@@ -7,9 +7,10 @@ use crate::access::progress::Progress;
 use crate::access::session::Session;
 use crate::args::Course;
 use crate::error::{CtlResult, chain, says};
-use garden_client::procedure::{Procedure, Stage};
-use proto::dcs::{Compare, Key, Op, Txn};
+use proto::dcs::{Key, Op, Txn};
 use proto::ids::MemberName;
+use proto::procedure::commit::Keys;
+use proto::procedure::{Event, Facts, Procedure};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
@@ -28,6 +29,8 @@ pub struct Run<'a> {
     pub procedure: Procedure,
     /// When this run stopped the clients.
     pub stopped_at: Option<Instant>,
+    /// What the last work was chosen by.
+    pub facts: Facts,
 }
 
 /// The cluster's procedure, if it has one.
@@ -36,11 +39,23 @@ pub fn stored(cluster: &Cluster) -> CtlResult<Option<Procedure>> {
         .or_else(|why| says(why, "use the version of gardenctl that has begun it"))
 }
 
-/// The condition that `key` is still as `cluster` shows it.
-pub fn unchanged(cluster: &Cluster, key: Key) -> Compare {
-    match cluster.snapshot.entries.get(&key.to_string()) {
-        Some(entry) => Compare::Unchanged(key, entry.modified),
-        None => Compare::Absent(key),
+/// The keys for a transaction.
+pub fn keys(cluster: &Cluster) -> Keys<'_> {
+    Keys {
+        snapshot: &cluster.snapshot,
+        view: &cluster.view,
+        config: &cluster.config,
+    }
+}
+
+/// What etcd and the agents' last responses show, for a command that leaves out these members.
+pub fn facts(cluster: &Cluster, without: &[String]) -> Facts {
+    let record = cluster.view.record.as_ref().map(|entry| &entry.record);
+    Facts {
+        without: without.iter().map(|name| name.as_str().into()).collect(),
+        lack_old: Vec::new(),
+        has_primary: primary(cluster).is_some(),
+        record: record.map(|record| (record.owner.clone(), record.epoch)),
     }
 }
 
@@ -68,7 +83,7 @@ impl<'a> Run<'a> {
         urls.retain(|name, _| !course.without.contains(&name.to_string()));
         if !cluster
             .commit(&Txn::when(
-                vec![unchanged(&cluster, Key::Procedure)],
+                vec![keys(&cluster).unchanged(Key::Procedure)],
                 vec![put(&procedure)],
             ))
             .await?
@@ -81,6 +96,7 @@ impl<'a> Run<'a> {
             run: procedure.run,
         };
         Ok(Self {
+            facts: facts(&cluster, &course.without),
             agents,
             course,
             cluster,
@@ -99,14 +115,14 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Changes `/procedure`, together with the transaction that `with` builds from the current keys.
-    pub async fn save_with(
+    /// Records the event, together with the transaction that `with` builds from the current keys.
+    pub async fn record_with(
         &mut self,
-        change: impl FnOnce(&mut Procedure),
+        event: Event,
         with: impl Fn(&Cluster) -> CtlResult<Txn>,
     ) -> CtlResult<()> {
-        let (before, mut after) = (self.procedure.clone(), self.procedure.clone());
-        change(&mut after);
+        let before = self.procedure.clone();
+        let after = before.clone().after(event);
         for _ in 0..ATTEMPTS {
             self.refresh().await?;
             if self.procedure == after {
@@ -116,7 +132,7 @@ impl<'a> Run<'a> {
                 break;
             }
             let mut txn = with(&self.cluster)?;
-            txn.when.push(unchanged(&self.cluster, Key::Procedure));
+            txn.when.push(keys(&self.cluster).unchanged(Key::Procedure));
             txn.then.push(put(&after));
             if let Ok(true) = self.cluster.commit(&txn).await {
                 self.procedure = after;
@@ -129,22 +145,17 @@ impl<'a> Run<'a> {
         )
     }
 
-    /// Changes `/procedure`.
-    pub async fn save(&mut self, change: impl FnOnce(&mut Procedure)) -> CtlResult<()> {
-        self.save_with(change, |_| Ok(Txn::when(Vec::new(), Vec::new())))
+    /// Records the event in `/procedure`.
+    pub async fn record(&mut self, event: Event) -> CtlResult<()> {
+        self.record_with(event, |_| Ok(Txn::when(Vec::new(), Vec::new())))
             .await
-    }
-
-    /// Enters a stage.
-    pub async fn enter(&mut self, stage: Stage) -> CtlResult<()> {
-        self.save(|procedure| procedure.stage = stage).await
     }
 
     /// Deletes `/procedure`.
     pub async fn close(&mut self) -> CtlResult<()> {
         self.refresh().await?;
         let txn = Txn::when(
-            vec![unchanged(&self.cluster, Key::Procedure)],
+            vec![keys(&self.cluster).unchanged(Key::Procedure)],
             vec![Op::Delete(Key::Procedure)],
         );
         if self.cluster.commit(&txn).await? {

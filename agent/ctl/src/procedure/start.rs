@@ -1,21 +1,22 @@
 //! The stages `Start` and `Undo`: unpark the leader, let the clients continue, and bring the standbys back.
 
-use super::commit;
-use super::run::{Run, primary};
+use super::run::{Run, keys, primary};
 use crate::access::cluster::Cluster;
 use crate::error::CtlResult;
 use crate::say;
 use futures_util::future::join_all;
-use garden_client::procedure::{Stage, Step};
 use proto::config::Tags;
 use proto::core::judge::failsafe;
 use proto::ids::MemberName;
-use serde_json::Value;
+use proto::procedure::{Event, Stage, Step, commit};
 use std::time::Duration;
 
 /// How long the old leader may try alone after a failure. `pg_upgrade` has added to its WAL, so it would need a rewind
 /// if a standby took over.
 const HEAD_START: Duration = Duration::from_secs(10);
+
+/// How often a standby that does not stream is asked whether its replay is delayed.
+const DELAY_CHECK: Duration = Duration::from_secs(2);
 
 fn follows(cluster: &Cluster, name: &MemberName) -> Option<()> {
     let (_, record) = cluster.member(name.as_str())?;
@@ -50,10 +51,27 @@ impl Run<'_> {
     pub async fn join(&self, names: impl Iterator<Item = &MemberName>) -> CtlResult<()> {
         let one = |name| async move {
             self.unpark(name).await?;
-            self.until(name, "stream", self.timeout(), |now| follows(now, name))
-                .await
+            tokio::select! {
+                result = self.until(name, "stream", self.timeout(), |now| follows(now, name)) => result,
+                () = self.until_delayed(name) => Ok(()),
+            }
         };
         join_all(names.map(one)).await.into_iter().collect()
+    }
+
+    /// A standby with `recovery_min_apply_delay` streams only when it has replayed the WAL that it has.
+    async fn until_delayed(&self, name: &MemberName) {
+        loop {
+            tokio::time::sleep(DELAY_CHECK).await;
+            if self
+                .agents
+                .ask(name, Step::Position)
+                .await
+                .is_ok_and(|report| report.is_delayed)
+            {
+                return say!("{name} waits for recovery_min_apply_delay, and counts as streaming.");
+            }
+        }
     }
 
     /// Carries out the stage `Start`.
@@ -113,8 +131,7 @@ impl Run<'_> {
             None => self.agents.ask(&leader, Step::Review).await,
         };
         review?.notes.iter().for_each(|note| say!("{note}"));
-        self.save(|next| (next.stage, next.poolers) = (Stage::Done, Value::Null))
-            .await
+        self.record(Event::Started).await
     }
 
     async fn add_standby(&self, name: &MemberName) -> CtlResult<()> {
@@ -137,10 +154,9 @@ impl Run<'_> {
     /// Gives `synchronous_mode_strict` its configured value again.
     async fn restore_strict(&mut self) -> CtlResult<()> {
         let strict = self.procedure.strict_meanwhile.map(|meanwhile| !meanwhile);
-        self.save_with(
-            |next| next.strict_meanwhile = None,
-            |cluster| Ok(commit::set_strict(cluster, strict)),
-        )
+        self.record_with(Event::StrictRestored, |cluster| {
+            Ok(commit::set_strict(keys(cluster), strict))
+        })
         .await
     }
 
@@ -162,7 +178,6 @@ impl Run<'_> {
 
     /// Carries out the stage `Undo`. The clients continue even if a member is missing.
     pub async fn undo(&mut self) -> CtlResult<()> {
-        self.enter(Stage::Undo).await?;
         say!(
             "Starting the cluster with its old data. As after any restart, unlogged tables may be empty."
         );
@@ -198,13 +213,6 @@ impl Run<'_> {
             .into_iter()
             .chain([clients])
             .collect::<CtlResult<()>>()?;
-        // A restored copy is worth keeping. An upgrade's new directory is outdated by the first commit.
-        let stage = if self.procedure.goal.is_upgrade() {
-            Stage::Finish
-        } else {
-            Stage::Prepare
-        };
-        self.save(|next| (next.stage, next.poolers, next.stopped) = (stage, Value::Null, None))
-            .await
+        self.record(Event::Undone).await
     }
 }

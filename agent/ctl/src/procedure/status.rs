@@ -1,13 +1,14 @@
 //! Describes an unfinished procedure, for the diagnostic commands and for errors.
 
 use crate::access::cluster::Cluster;
-use garden_client::procedure::{Goal, Procedure, Stage};
 use jiff::Timestamp;
+use proto::procedure::{Command, Facts, Goal, LATEST, Procedure, Refusal, Stage, advice};
 
 /// The command line that asks for this goal.
 pub(super) fn command(goal: Goal) -> String {
     match goal {
         Goal::Upgrade(version) => format!("gardenctl upgrade --to {version}"),
+        Goal::Restore(LATEST) => String::from("gardenctl restore --to latest"),
         Goal::Restore(micros) => format!(
             "gardenctl restore --to {}",
             Timestamp::from_microsecond(micros).unwrap_or_default()
@@ -16,22 +17,51 @@ pub(super) fn command(goal: Goal) -> String {
 }
 
 /// What the operator can do next.
-pub(super) fn next(procedure: &Procedure) -> String {
+pub(super) fn next(procedure: &Procedure, facts: &Facts) -> String {
     let (name, again) = (procedure.goal.command(), command(procedure.goal));
-    match (procedure.stage, procedure.back) {
-        (Stage::Finish, _) | (Stage::Done, true) => {
+    let describe = |command| match (command, procedure.stage, procedure.back) {
+        (Command::To(_), _, false) => format!("`{again}` continues"),
+        (Command::To(_), _, true) => {
+            format!("keep the new data with `{again}`, and repeat any --without")
+        }
+        (Command::Finish, Stage::Done, false) => {
+            format!("`gardenctl {name} --finish` removes the old data")
+        }
+        (Command::Finish, ..) => {
             format!("`gardenctl {name} --finish` removes the data that was set aside")
         }
-        (Stage::Done, false) => {
-            format!("`gardenctl {name} --finish` removes the old data, and `--back` returns to it")
-        }
-        (Stage::Undo, _) | (_, true) => {
+        (Command::Back, Stage::Undo, _) | (Command::Back, _, true) => {
             format!("`gardenctl {name} --back` continues the return to the old data")
         }
-        (Stage::Start, false) => {
-            format!("`{again}` continues, and `gardenctl {name} --back` returns to the old data")
+        (Command::Back, Stage::Done, _) if facts.has_primary => {
+            String::from("`--back` returns to it")
         }
-        _ => format!("`{again}` continues, and `gardenctl {name} --back` cancels"),
+        (Command::Back, Stage::Start | Stage::Done, _) => {
+            format!("`gardenctl {name} --back` returns to the old data")
+        }
+        (Command::Back, ..) => format!("`gardenctl {name} --back` cancels"),
+    };
+    let texts: Vec<String> = advice(procedure, facts).into_iter().map(describe).collect();
+    match (texts.is_empty(), procedure.stage) {
+        (false, _) => texts.join(", and "),
+        (true, Stage::Done) => {
+            String::from("the cluster needs a primary first; see `gardenctl explain`")
+        }
+        (true, _) => String::from("repair a member that has the old data"),
+    }
+}
+
+/// The message for a refusal.
+pub(super) fn refused(procedure: &Procedure, refusal: Refusal) -> String {
+    match refusal {
+        Refusal::Unfinished => format!("`{}` is not finished", command(procedure.goal)),
+        Refusal::Removing => "--finish has begun to remove the data".into(),
+        Refusal::NoOldData => {
+            "no member that takes part has the complete old data and its programs".into()
+        }
+        Refusal::NoPrimary => {
+            "the cluster has no primary, so the data that was set aside may still be needed".into()
+        }
     }
 }
 
@@ -56,7 +86,7 @@ pub fn unfinished(cluster: &Cluster) -> Option<(String, bool)> {
         format!(
             "The {} {state} {}{strict}",
             procedure.goal.command(),
-            next(&procedure)
+            next(&procedure, &super::run::facts(cluster, &[]))
         ),
         parked,
     ))

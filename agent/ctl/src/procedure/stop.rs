@@ -1,15 +1,15 @@
 //! The stage `Stop`: parks all members, and commits. The leader stops first, so that the standbys get all its WAL.
 
-use super::run::{Run, primary};
-use super::{commit, course};
+use super::run::{Run, facts, keys, primary};
 use crate::access::poolers::Poolers;
 use crate::error::{CtlResult, says};
 use crate::say;
 use futures_util::future::join_all;
-use garden_client::procedure::{ABSTENTION, Procedure, Stage, Step};
 use hyper::Method;
 use proto::dcs::Initialize;
 use proto::ids::MemberName;
+use proto::procedure::{ABSTENTION, Event, Step, commit};
+use proto::time::WallTime;
 use proto::wal::{Lsn, Timeline};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
@@ -25,13 +25,9 @@ fn has_all_wal(standby: Option<(Timeline, Lsn)>, leader: Option<(Timeline, Lsn)>
 
 impl Run<'_> {
     /// Does the slow parts of the shutdown while clients still work, and enters the stage.
-    pub async fn begin_stop(&mut self, holds: bool, back: bool) -> CtlResult<()> {
+    pub async fn begin_stop(&mut self, holds: bool) -> CtlResult<()> {
         let session = self.agents.session;
-        if back {
-            self.reserve().await?;
-        } else {
-            self.agents.all(Step::Status, None).await?;
-        }
+        self.agents.all(Step::Status, None).await?;
         self.refresh().await?;
         session.refresh(&mut self.cluster).await;
         super::plan::refuse_state(&self.cluster)?;
@@ -64,45 +60,22 @@ impl Run<'_> {
         if holds && poolers.is_empty() {
             poolers = Poolers::survey(session, &self.cluster).await?;
         }
-        self.save(|procedure| {
-            (procedure.stage, procedure.back) = (Stage::Stop, back);
-            procedure.poolers = if poolers.is_empty() {
-                Value::Null
-            } else {
-                json!(poolers)
-            };
-        })
-        .await
+        let poolers = if poolers.is_empty() {
+            Value::Null
+        } else {
+            json!(poolers)
+        };
+        self.record(Event::Stopping(poolers)).await
     }
 
-    /// Whether another member has taken over from the one whose data was to be upgraded.
-    pub fn has_lost_origin(&self) -> bool {
-        let (procedure, record) = (&self.procedure, self.cluster.view.record.as_ref());
-        procedure.goal.is_upgrade()
-            && procedure.stage == Stage::Stop
-            && !procedure.back
-            && record.is_none_or(|entry| entry.record.owner != procedure.origin)
-    }
-
-    /// Carries out the stage, including the commit.
-    pub async fn stop(&mut self) -> CtlResult<()> {
-        self.refresh().await?;
+    /// Carries out the stage, including the commit. `reserve` is the member that leads after `--back`.
+    pub async fn stop(&mut self, reserve: Option<MemberName>) -> CtlResult<()> {
         let leader = self
             .cluster
             .view
             .record
             .as_ref()
             .map(|entry| entry.record.owner.clone());
-        if self.has_lost_origin() {
-            return says(
-                format!("{} is no longer the leader", self.procedure.origin),
-                "run the command again",
-            );
-        }
-        let reserve = match self.procedure.back {
-            true => Some(self.reserve().await?),
-            false => None,
-        };
         self.agents.all(Step::Abstain, leader.as_ref()).await?;
         say!("Stopping the cluster.");
         self.stopped_at = Some(Instant::now());
@@ -169,9 +142,7 @@ impl Run<'_> {
             }
             if !reserves.is_empty() || procedure.eligible.iter().all(|name| *name == record.owner) {
                 return self
-                    .save(|procedure| {
-                        (procedure.reserves, procedure.stopped) = (reserves, Some(record.epoch))
-                    })
+                    .record(Event::ReservesFound(record.epoch, reserves))
                     .await;
             }
             if began.elapsed() > RESERVE_LIMIT {
@@ -210,36 +181,12 @@ impl Run<'_> {
             self.agents.ask(origin, Step::Switch).await?;
         }
         self.until_unlocked().await?;
-        self.save_with(
-            |next| next.stage = Stage::Start,
-            |cluster| commit::forward(cluster, &procedure, identity),
-        )
+        let now = WallTime(jiff::Timestamp::now().as_millisecond());
+        self.record_with(Event::Committed(now), |cluster| {
+            commit::forward(keys(cluster), &procedure, identity)
+                .or_else(|why| says(why, "check the cluster with `gardenctl timeline`"))
+        })
         .await
-    }
-
-    /// The member that leads after `--back`.
-    async fn reserve(&self) -> CtlResult<MemberName> {
-        let reports = self.agents.all(Step::Status, None).await?;
-        match self
-            .procedure
-            .reserves
-            .iter()
-            .find(|name| reports.get(name).is_some_and(|report| report.has_old))
-        {
-            Some(name) => Ok(name.clone()),
-            None => says(
-                "no member that takes part has the complete old data and its programs",
-                match self.procedure.abandoned.is_none()
-                    || course::revocable(self.course, &self.procedure).is_some()
-                {
-                    true => format!(
-                        "keep the new data with `{}`, and repeat any --without",
-                        super::status::command(self.procedure.goal)
-                    ),
-                    false => String::from("repair a member that has the old data"),
-                },
-            ),
-        }
     }
 
     async fn commit_back(&mut self, reserve: MemberName) -> CtlResult<()> {
@@ -254,21 +201,26 @@ impl Run<'_> {
             .view
             .highest_timeline()
             .unwrap_or(Timeline::FIRST);
-        let new_data = match (self.procedure.abandoned, &self.cluster.view.initialize) {
-            (None, Some(Initialize::System(new))) => {
-                Some((*new, course::last_leader(&self.cluster, &self.procedure)))
-            }
-            _ => self.procedure.new_data.clone(),
+        let in_use = self
+            .cluster
+            .view
+            .initialize
+            .as_ref()
+            .and_then(Initialize::system);
+        let last = facts(&self.cluster, &[]).last_leader(&self.procedure);
+        let event = Event::CommittedBack {
+            reserve: reserve.clone(),
+            used,
+            replaced: in_use.zip(Some(last)),
         };
         let urls = self.procedure.members.clone();
-        let change = |next: &mut Procedure| {
-            next.new_data = new_data;
-            (next.stage, next.leader, next.strict_meanwhile) =
-                (Stage::Start, reserve.clone(), None);
-            next.abandoned = next.abandoned.max(Some(used));
-        };
-        self.save_with(change, |cluster| {
-            Ok(commit::adopt(cluster, system, (&reserve, &urls), strict))
+        self.record_with(event, |cluster| {
+            Ok(commit::adopt(
+                keys(cluster),
+                system,
+                (&reserve, &urls),
+                strict,
+            ))
         })
         .await
     }
@@ -290,6 +242,38 @@ impl Run<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use garden_report::rest::records::snapshot;
+    use proto::dcs::ClusterView;
+    use proto::ids::SystemId;
+
+    fn objects(goal: Value, (epoch, owner, state): (u64, &str, &str), timeline: u32) -> bool {
+        let procedure = json!({"id": 1, "run": 1, "goal": goal, "stage": "stop", "back": false, "members": {},
+            "origin": "a", "leader": "a", "eligible": [], "reserves": [], "stopped": 3, "system": SystemId(7), "poolers": null});
+        let record = json!({"v": 1, "epoch": epoch, "owner": owner, "session": "s", "seq": 1, "state": state,
+            "l_ms": 1000, "w_ms": 2000, "members": ["a"]});
+        let keys = json!({"record": record.to_string(), "history": r#"[[1, 100, "no recovery target specified"]]"#});
+        let view = ClusterView::read(&snapshot(keys.as_object().expect("an object")));
+        commit::objection(
+            &view,
+            &serde_json::from_value(procedure).expect("valid"),
+            Timeline(timeline),
+        )
+        .is_some()
+    }
+
+    #[test]
+    fn only_the_data_of_the_last_leader_is_upgraded() {
+        assert!(!objects(json!({"upgrade": 18}), (3, "a", "released"), 1));
+        for record in [(4, "a", "released"), (3, "b", "released"), (3, "a", "held")] {
+            assert!(objects(json!({"upgrade": 18}), record, 1), "{record:?}");
+        }
+    }
+
+    #[test]
+    fn a_restored_copy_needs_an_unused_timeline() {
+        assert!(!objects(json!({"restore": 0}), (3, "b", "released"), 3));
+        assert!(objects(json!({"restore": 0}), (3, "b", "released"), 2));
+    }
 
     #[test]
     fn a_diverged_standby_is_no_way_back() {

@@ -1,8 +1,8 @@
 //! `upgrade`: `pg_upgrade --link` on the leader. The standbys are cloned, and their old data is the way back.
 
 use super::course::{self, Found};
+use super::plan;
 use super::run::{Run, primary};
-use super::{plan, status};
 use crate::access::cluster::Cluster;
 use crate::access::poolers::Poolers;
 use crate::access::session::Session;
@@ -10,8 +10,8 @@ use crate::args::Upgrade;
 use crate::error::{CtlResult, declined, says};
 use crate::output::console::confirm;
 use crate::say;
-use garden_client::procedure::{Goal, Procedure, Report, Stage, Step};
 use proto::config::{ClusterConfig, Tags};
+use proto::procedure::{Event, Goal, Procedure, Report, Stage, Step};
 
 /// The seconds that the stop, the start and the load balancer add to those of `pg_upgrade`.
 const OVERHEAD: f64 = 3.0;
@@ -47,7 +47,7 @@ pub async fn upgrade(session: &Session, args: Upgrade) -> CtlResult<()> {
         "The cluster runs PostgreSQL {}. Make a full backup, and write the new paths into the agents' files.",
         args.to.unwrap_or_default()
     );
-    say!("{}.", status::next(&run.procedure));
+    say!("{}.", run.advice());
     Ok(())
 }
 
@@ -71,20 +71,20 @@ async fn forward(run: &mut Run<'_>, args: &Upgrade) -> CtlResult<()> {
             "leave the option out",
         );
     }
-    if run.procedure.stage == Stage::Prepare {
-        // The leader may have changed during the question or an interruption.
-        let origin = run
-            .until(&run.procedure.origin, "lead", run.timeout(), primary)
-            .await?;
-        run.save(|next| (next.origin, next.leader) = (origin.clone(), origin.clone()))
-            .await?;
-        say!("Preparing the new data directory on {origin}.");
-        run.agents.all(Step::Begin, None).await?;
-        run.agents.ask(&origin, Step::Create).await?;
-        run.agents.ask(&origin, Step::Archive).await?;
-        run.begin_stop(!args.no_hold, false).await?;
-    }
-    run.complete().await
+    run.complete(async |run| prepare(run, args).await).await
+}
+
+async fn prepare(run: &mut Run<'_>, args: &Upgrade) -> CtlResult<()> {
+    // The leader may have changed during the question or an interruption.
+    let origin = run
+        .until(&run.procedure.origin, "lead", run.timeout(), primary)
+        .await?;
+    run.record(Event::OriginFound(origin.clone())).await?;
+    say!("Preparing the new data directory on {origin}.");
+    run.agents.all(Step::Begin, None).await?;
+    run.agents.ask(&origin, Step::Create).await?;
+    run.agents.ask(&origin, Step::Archive).await?;
+    run.begin_stop(!args.no_hold).await
 }
 
 /// Whether commits wait for the first clone; `None` with asynchronous replication. A dry run assumes that they do.
@@ -138,7 +138,7 @@ async fn planned(
         Poolers::survey(session, cluster).await?
     };
     say!("Checking the members, and rehearsing with a copy of the schema.");
-    let reports = plan::survey(session, &procedure).await?;
+    let reports = plan::survey(session, cluster, &procedure, None).await?;
     let rehearsal = reports.get(&procedure.origin).cloned().unwrap_or_default();
     let (lines, pause) = describe(&procedure, &config, &rehearsal, !poolers.is_empty());
     say!(

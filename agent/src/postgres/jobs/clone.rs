@@ -403,6 +403,7 @@ async fn settle(job: &JobCx, cut_off: Option<proto::ids::Epoch>) -> Result<(), J
     job.blocking(move || {
         target_dir::settle_mode(&dir)?;
         own_state(&dir, cut_off)?;
+        pgdata::own_files::put_back(&dir)?;
         if let Err(err) = restore_config_copies(&dir, &conf_dir, &base) {
             tracing::warn!(
                 error = chain(&err),
@@ -414,7 +415,8 @@ async fn settle(job: &JobCx, cut_off: Option<proto::ids::Epoch>) -> Result<(), J
         }
         // A `keep_data` method may have left the marker of an interrupted rewind in place.
         pgdata::clear_rewinding(&dir)?;
-        pgdata::clear_unfinished(&dir)
+        pgdata::clear_unfinished(&dir)?;
+        pgdata::own_files::forget(&dir)
     })
     .await
 }

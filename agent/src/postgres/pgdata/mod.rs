@@ -13,6 +13,7 @@ mod files;
 pub mod history;
 pub(crate) mod last_record;
 pub(super) mod outside;
+pub(crate) mod own_files;
 mod postmaster;
 mod recovery_target;
 pub(crate) mod replaced;

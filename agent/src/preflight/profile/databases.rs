@@ -20,12 +20,12 @@ const LIBRARIES: &str =
 const UNLOGGED: &str = "SELECT format('%I.%s', current_database(), oid::regclass) FROM pg_class \
     WHERE relpersistence = 'u' AND relkind = 'r' ORDER BY relpages DESC LIMIT 10";
 
-const COLLATIONS: &str = "WITH used AS MATERIALIZED (SELECT * FROM pg_collation WHERE collversion IS NOT NULL \
+pub(crate) const COLLATIONS: &str = "WITH used AS MATERIALIZED (SELECT * FROM pg_collation WHERE collversion IS NOT NULL \
     AND oid IN (SELECT unnest(indcollation::oid[]) FROM pg_index)) \
     SELECT 'the collation ' || collname FROM used WHERE collversion IS DISTINCT FROM pg_collation_actual_version(oid)";
 
 /// PostgreSQL 14 does not record this version.
-const DEFAULT_COLLATION: &str = "SELECT 'the default collation' FROM pg_database WHERE CASE WHEN datname = current_database() \
+pub(crate) const DEFAULT_COLLATION: &str = "SELECT 'the default collation' FROM pg_database WHERE CASE WHEN datname = current_database() \
     AND datcollversion IS NOT NULL THEN datcollversion IS DISTINCT FROM pg_database_collation_actual_version(oid) END";
 
 /// The findings, and the libraries that functions need.

@@ -3,7 +3,7 @@
 mod databases;
 mod settings;
 
-pub(crate) use databases::Databases;
+pub(crate) use databases::{COLLATIONS, DEFAULT_COLLATION, Databases};
 
 use crate::postgres::context::SHORT_PROGRAM_LIMIT;
 use crate::postgres::{PgContext, conf, connect, libraries};

@@ -2,6 +2,7 @@
 
 mod by_hand;
 mod load;
+pub(super) mod procedures;
 
 use self::load::{Database, Load};
 use super::Figures;

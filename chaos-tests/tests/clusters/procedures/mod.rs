@@ -1,6 +1,9 @@
 //! `gardenctl upgrade` and `gardenctl restore`. The upgrades need PostgreSQL 18.
 
+mod copies;
+mod files;
 mod interruptions;
+mod lived_in;
 mod restore;
 mod upgrade;
 mod way_back;

@@ -1,20 +1,14 @@
 //! `--back` in the states that an interruption or a second fault leaves.
 
 use super::interruptions::{Victim, go_back, interrupt};
+use super::lived_in::roles;
 use super::{VERSION, builder, has_rows, refused, runs_version, writer};
-use anyhow::{Context, Result, ensure};
-use chaos_tests::procedures::{Layout, UPGRADE, upgradable, whole};
-use chaos_tests::{Cluster, Member, checker, cluster_test};
+use anyhow::ensure;
+use chaos_tests::procedures::{Layout, UPGRADE, upgradable};
+use chaos_tests::{Binaries, Builder, Software, checker, cluster_test};
 use serde_json::{Value, json};
 
 const BACK: [&str; 5] = ["upgrade", "--back", "--force", "--timeout", "5"];
-
-/// The leader, and the last of the other members.
-async fn roles(cluster: &Cluster) -> Result<(&Member, &Member)> {
-    let leader = whole(cluster).await?;
-    let standby = cluster.members().iter().rfind(|m| m.name != leader.name);
-    Ok((leader, standby.context("there is no standby")?))
-}
 
 #[test]
 fn a_parked_member_leads_although_it_has_left_the_failsafe_list() {
@@ -108,5 +102,48 @@ fn the_new_data_is_kept_if_the_only_old_data_does_not_start() {
         leader.sql("CREATE TABLE writable ()").await?;
         ensure!(checker::missing(leader.postgres_port, &[ledger]).await? == 0);
         Ok(())
+    });
+}
+
+#[test]
+fn an_upgrade_that_version_0_3_has_begun_is_finished() {
+    cluster_test("upgrade_released", async {
+        let released = std::env::var("GARDEN_RELEASED")?;
+        let binaries = Binaries::find()?.with_patroni(format!("{released}/garden-agent").into());
+        let builder = Builder::new(binaries)
+            .quick()
+            .etcds(1)
+            .members(2)
+            .patroni(&[0, 1]);
+        let cluster = upgradable(builder, Layout::Packaged).await?;
+        let (leader, standby) = roles(&cluster).await?;
+        let ledger = writer(&cluster).await?.stop().await;
+        let clones_with = |name| json!({"postgresql": {"bin_name": {"pg_basebackup": name}}});
+        standby.reconfigure(&clones_with("missing")).await?;
+        let mut begin = std::process::Command::new(format!("{released}/gardenctl"));
+        let output = begin
+            .env("HOME", cluster.dir())
+            .arg("-c")
+            .arg(&leader.config)
+            .args(UPGRADE)
+            .args(["--timeout", "5"])
+            .output()?;
+        ensure!(
+            cluster
+                .key("procedure")
+                .await?
+                .is_some_and(|key| key.contains(r#""start""#)),
+            "{output:?}"
+        );
+        for member in [standby, leader] {
+            member.stop_agent()?;
+            member.edit(&clones_with("pg_basebackup"))?;
+            member.exchange(Software::Own)?;
+            member.start()?;
+        }
+        cluster.ctl_ok(&UPGRADE).await?;
+        cluster.ctl_ok(&["upgrade", "--finish", "--force"]).await?;
+        runs_version(&cluster, "18").await?;
+        has_rows(&cluster, ledger).await
     });
 }

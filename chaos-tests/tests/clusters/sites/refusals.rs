@@ -64,3 +64,55 @@ fn each_obstacle_is_named_while_the_primary_keeps_running() {
         is_over(&sites, swap, false).await
     });
 }
+
+#[test]
+fn other_settings_are_named_and_the_archive_catches_up_before_the_primary_stops() {
+    cluster_test("site_archive", async {
+        let builder = chaos_tests::Builder::from_environment()?.quick().configure(|settings| {
+            let parameters = json!({"archive_mode": "on", "archive_command": "while test -e $HOME/slow; do sleep 0.2; done"});
+            settings.dynamic = json!({"postgresql": {"parameters": parameters}});
+            settings.local = json!({"bootstrap": {"initdb": [{"wal-segsize": "1"}]}});
+        });
+        let sites = chaos_tests::sites::Sites::start(builder).await?;
+        let swap = sites.settle().await?;
+        let postmaster = swap.primary.postmaster();
+        swap.to
+            .cluster
+            .patch(json!({"postgresql": {"parameters": {"archive_command": "true"}}}))
+            .await?;
+        swap.standby_leader
+            .sql_until("SHOW archive_command", "true")
+            .await?;
+        std::fs::write(swap.primary.dir.join("slow"), "")?;
+        for n in 0..4 {
+            swap.primary
+                .sql(&format!(
+                    "CREATE UNLOGGED TABLE cache{n} AS SELECT pg_switch_wal()"
+                ))
+                .await?;
+        }
+        let outcome = swap.run(&["--timeout", "8"]).await?;
+        ensure!(
+            swap.primary.postmaster() == postmaster,
+            "the primary was stopped"
+        );
+        for text in [
+            "the archive does not catch up",
+            "no WAL would be archived",
+            "cache0",
+        ] {
+            ends(outcome.clone(), false, text)?;
+        }
+        std::fs::remove_file(swap.primary.dir.join("slow"))?;
+        for member in swap.from.cluster.members() {
+            member
+                .reconfigure(&json!({"garden": {"restore_method": "false $DATA_DIR"}}))
+                .await?;
+        }
+        swap.from
+            .cluster
+            .ctl(&["restore", "--to", "latest"])
+            .await?;
+        ends(swap.run(&[]).await?, false, "a restore is unfinished")
+    });
+}

@@ -58,7 +58,7 @@ pub fn shell(dir: &Path, script: &str) -> Result<()> {
 }
 
 /// Writes `server.crt` and `server.key`.
-fn certificate(dir: &Path, days: u32, name: &str) -> Result<()> {
+pub fn certificate(dir: &Path, days: u32, name: &str) -> Result<()> {
     shell(
         dir,
         &format!(

@@ -1,7 +1,7 @@
 //! Bootstraps a new cluster: creates the data directory, starts PostgreSQL and creates the roles.
 
 mod aside;
-mod roles;
+pub(crate) mod roles;
 
 use super::flush;
 use super::mark::{during_program, during_script};

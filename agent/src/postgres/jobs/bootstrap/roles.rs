@@ -37,11 +37,22 @@ pub(super) async fn after_start(
         job.blocking(move || pgdata::mark_unfinished(&dir, &what))
             .await?;
     }
-    role(&client, &pg.replication, "REPLICATION LOGIN").await?;
+    standby_roles(&client, pg).await
+}
+
+/// Gives restored data the configured logins, whose passwords may have changed since the backup.
+pub(crate) async fn renew_logins(client: &Client, pg: &PostgresConfig) -> Result<(), JobError> {
+    quiet(client).await?;
+    role(client, &pg.superuser, "SUPERUSER LOGIN").await?;
+    standby_roles(client, pg).await
+}
+
+async fn standby_roles(client: &Client, pg: &PostgresConfig) -> Result<(), JobError> {
+    role(client, &pg.replication, "REPLICATION LOGIN").await?;
     if let Some(rewind) = &pg.rewind
         && rewind.username != pg.superuser.username
     {
-        role(&client, rewind, "LOGIN").await?;
+        role(client, rewind, "LOGIN").await?;
         let name = escape_identifier(rewind.username.as_deref().unwrap_or_default());
         for function in REWIND_FUNCTIONS {
             let sql = format!("GRANT EXECUTE ON FUNCTION {function} TO {name}");

@@ -2,7 +2,7 @@
 //!
 //! Ambiguous dates, such as `01/05/2031`, are rejected.
 
-use super::{Stamp, parse_time, parse_zone};
+use super::{Stamp, Zone, parse_time, parse_zone};
 use jiff::civil::{Date, DateTime, Time, Weekday};
 
 const MONTHS: [&str; 12] = [
@@ -42,7 +42,7 @@ pub(super) fn parse(text: &str, today: Date) -> Option<Stamp> {
     }
     Some(Stamp {
         local: DateTime::from_parts(parts.date(today)?, parts.time.unwrap_or(Time::midnight())),
-        offset_seconds: parts.zone.flatten(),
+        zone: parts.zone.unwrap_or_default(),
     })
 }
 
@@ -54,14 +54,13 @@ struct Parts {
     day: Option<i8>,
     weekday: Option<usize>,
     time: Option<Time>,
-    /// The UTC offset in seconds; `Some(None)` for a zone name whose offset is unknown.
-    zone: Option<Option<i32>>,
+    zone: Option<Zone>,
 }
 
 impl Parts {
     /// Parses one word; `None` if the word is invalid or repeats a part.
     fn take(&mut self, word: &str) -> Option<()> {
-        if matches!(word, "at" | "on") {
+        if matches!(word, "at" | "on" | "today") {
             return Some(());
         }
         if matches!(word, "am" | "pm") {
@@ -110,7 +109,7 @@ impl Parts {
             (_, [Some(month), Some(day)]) if first.len() == 4 => (month, day),
             // Unless the year comes first, day and month may be in either order, so only an unambiguous date is
             // accepted.
-            (_, [Some(day), Some(month)]) if day > 12 => (month, day),
+            (_, [Some(day), Some(month)]) if day > 12 || day == month => (month, day),
             (_, [Some(month), Some(day)]) if day > 12 => (month, day),
             _ => return None,
         };
@@ -147,7 +146,11 @@ impl Parts {
     fn date(&self, today: Date) -> Option<Date> {
         match (self.year, self.month, self.day) {
             (year, Some(month), Some(day)) => {
-                Date::new(year.unwrap_or(today.year()), month, day).ok()
+                let date = Date::new(year.unwrap_or(today.year()), month, day).ok()?;
+                let weekday = usize::try_from(date.weekday().to_monday_zero_offset()).ok()?;
+                self.weekday
+                    .is_none_or(|named| named == weekday)
+                    .then_some(date)
             }
             (None, None, None) => match self.weekday {
                 Some(at) => {

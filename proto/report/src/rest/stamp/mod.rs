@@ -9,7 +9,18 @@ use proto::time::WallTime;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamp {
     local: DateTime,
-    offset_seconds: Option<i32>,
+    zone: Zone,
+}
+
+/// What a timestamp says about its time zone.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Zone {
+    #[default]
+    Missing,
+    /// The UTC offset in seconds.
+    Offset(i32),
+    /// An abbreviation, padded with blanks. Many stand for several offsets.
+    Abbreviation([u8; 5]),
 }
 
 /// No zone is further from UTC than this many hours.
@@ -31,7 +42,15 @@ impl Stamp {
 
     fn parse_iso(text: &str) -> Option<Self> {
         let (date, rest) = split_date(text)?;
-        let rest = rest.strip_prefix(['T', 't']).unwrap_or(rest).trim_start();
+        let rest = match rest.strip_prefix('-') {
+            // pgBackRest's label of a backup, such as `20261125-140506F`. After another date, this could be an offset.
+            Some(time) => {
+                let time = time.strip_suffix('F').unwrap_or(time);
+                let is_label = text.find('-') == Some(8) && time.len() == 6;
+                is_label.then_some(time)?
+            }
+            None => rest.strip_prefix(['T', 't']).unwrap_or(rest).trim_start(),
+        };
         let end = rest
             .find(|c: char| !matches!(c, '0'..='9' | ':' | '.' | ','))
             .unwrap_or(rest.len());
@@ -39,22 +58,51 @@ impl Stamp {
         let zone = rest.get(end..)?.trim();
         Some(Self {
             local: DateTime::from_parts(date, time),
-            offset_seconds: parse_zone(zone)?,
+            zone: parse_zone(zone)?,
         })
     }
 
     fn parse_mail(text: &str) -> Option<Self> {
+        // The library takes any other name for UTC.
+        const NAMES: [&str; 10] = [
+            "UT", "GMT", "EST", "EDT", "CST", "CDT", "MST", "MDT", "PST", "PDT",
+        ];
+        let without_comment = text.split('(').next()?;
+        let zone = without_comment.split_whitespace().next_back()?;
+        if !zone.starts_with(['+', '-']) && !NAMES.contains(&zone.to_uppercase().as_str()) {
+            return None;
+        }
         let zoned = jiff::fmt::rfc2822::parse(text).ok()?;
         // The library accepts offsets beyond a day, which could not be read again once stored.
         Some(Self {
             local: zoned.datetime(),
-            offset_seconds: parse_zone(&zoned.offset().to_string())?,
+            zone: parse_zone(&zoned.offset().to_string())?,
         })
+    }
+
+    /// The date and the time as they were written.
+    pub fn local(&self) -> DateTime {
+        self.local
+    }
+
+    /// The abbreviation of the zone, unless it is one of UTC. Such a timestamp has no offset, but is not local time.
+    pub fn abbreviation(&self) -> Option<&str> {
+        match &self.zone {
+            Zone::Abbreviation(letters) => str::from_utf8(letters.trim_ascii_end()).ok(),
+            Zone::Missing | Zone::Offset(_) => None,
+        }
+    }
+
+    fn offset_seconds(&self) -> Option<i32> {
+        match self.zone {
+            Zone::Offset(seconds) => Some(seconds),
+            Zone::Missing | Zone::Abbreviation(_) => None,
+        }
     }
 
     /// Microseconds since 1970, rounded down; `None` without a zone.
     pub fn micros(&self) -> Option<i64> {
-        let offset = jiff::tz::Offset::from_seconds(self.offset_seconds?).ok()?;
+        let offset = jiff::tz::Offset::from_seconds(self.offset_seconds()?).ok()?;
         let stamp = offset.to_timestamp(self.local).ok()?;
         i64::try_from(stamp.as_nanosecond().div_euclid(1000)).ok()
     }
@@ -93,7 +141,7 @@ impl Stamp {
         if micros != 0 {
             text.push_str(&format!(".{micros:06}"));
         }
-        if let Some(offset) = self.offset_seconds {
+        if let Some(offset) = self.offset_seconds() {
             let sign = if offset < 0 { '-' } else { '+' };
             let (hours, rest) = (offset.abs() / 3600, offset.abs() % 3600);
             text.push_str(&format!("{sign}{hours:02}:{:02}", rest / 60));
@@ -125,6 +173,9 @@ fn split_date(text: &str) -> Option<(Date, &str)> {
             return None;
         }
         (text.get(5..7)?, text.get(8..10)?, text.get(10..)?)
+    } else if year < 1970 {
+        // These digits are rather the seconds that `date +%s` prints.
+        return None;
     } else {
         (text.get(4..6)?, text.get(6..8)?, text.get(8..)?)
     };
@@ -138,7 +189,9 @@ fn parse_time(text: &str) -> Option<Time> {
     let (clock, fraction) = text.split_once(['.', ',']).unwrap_or((text, "0"));
     let compact: String = clock.chars().filter(|c| *c != ':').collect();
     let well_placed = !clock.contains(':') || clock.split(':').all(|part| part.len() == 2);
-    if !well_placed || !matches!(compact.len(), 2 | 4 | 6) {
+    // In `14.05`, the dot stands for a colon as often as for a fraction.
+    let has_stray_fraction = clock != text && compact.len() < 6;
+    if has_stray_fraction || !well_placed || !matches!(compact.len(), 2 | 4 | 6) {
         return None;
     }
     let part = |at: usize| compact.get(at..at + 2).map_or(Some(0), number);
@@ -154,18 +207,18 @@ fn parse_time(text: &str) -> Option<Time> {
     Time::new(part(0)?, part(2)?, part(4)?, nanos).ok()
 }
 
-/// The UTC offset in seconds. `Some(None)` if there is no zone, or only a name whose offset is unknown.
-fn parse_zone(text: &str) -> Option<Option<i32>> {
+fn parse_zone(text: &str) -> Option<Zone> {
     if matches!(text, "Z" | "z" | "UTC" | "GMT") {
-        return Some(Some(0));
+        return Some(Zone::Offset(0));
     }
     let sign = match text.chars().next() {
-        None => return Some(None),
+        None => return Some(Zone::Missing),
         Some('+') => 1,
         Some('-') => -1,
         Some(_) => {
-            let a_name = text.len() <= 5 && text.bytes().all(|b| b.is_ascii_uppercase());
-            return a_name.then_some(None);
+            let is_name = text.len() >= 3 && text.bytes().all(|b| b.is_ascii_uppercase());
+            let letters = format!("{text:5}").into_bytes().try_into().ok()?;
+            return is_name.then_some(Zone::Abbreviation(letters));
         }
     };
     // The hours may have one digit: `-3`, `+5:30`.
@@ -180,7 +233,7 @@ fn parse_zone(text: &str) -> Option<Option<i32>> {
     let fits = matches!(digits.len(), 2 | 4 | 6) && digits.bytes().all(|b| b.is_ascii_digit());
     let (hours, minutes, seconds) = (at(0)?, at(2)?, at(4)?);
     (fits && hours < OFFSET_HOURS_MAX && minutes < 60 && seconds < 60)
-        .then_some(Some(sign * (hours * 3600 + minutes * 60 + seconds)))
+        .then_some(Zone::Offset(sign * (hours * 3600 + minutes * 60 + seconds)))
 }
 
 #[cfg(test)]

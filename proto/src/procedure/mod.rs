@@ -1,9 +1,20 @@
 //! What `gardenctl upgrade` and `gardenctl restore` exchange with the agents: the key `/procedure` in etcd, and the
 //! requests to `POST /garden/procedure`. Neither contains a path or a command.
+//!
+//! [`next`] chooses what a command does, [`Procedure::after`] changes the stage, and [`Procedure::allows`] ties the
+//! agents' steps to it.
 
-use proto::dcs::{Key, Snapshot};
-use proto::ids::{Epoch, MemberName, SystemId};
-use proto::wal::{Lsn, Timeline};
+pub mod commit;
+mod course;
+mod event;
+
+pub use course::{Command, Facts, Refusal, Work, advice, next};
+pub use event::Event;
+
+use crate::dcs::{Key, Snapshot};
+use crate::ids::{Epoch, MemberName, SystemId};
+use crate::time::WallTime;
+use crate::wal::{Lsn, Timeline};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -15,13 +26,16 @@ pub const ABSTENTION: Duration = Duration::from_secs(15);
 /// The status of a response that asks for the same request again, because the step is still running.
 pub const RUNNING: u16 = 202;
 
+/// The target of `restore --to latest`: the end of the archive.
+pub const LATEST: i64 = i64::MAX;
+
 /// What replaces the data of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Goal {
     /// The same data in this major version of PostgreSQL.
     Upgrade(u32),
-    /// The data as of this time, in microseconds since 1970 in UTC.
+    /// The data as of this time, in microseconds since 1970 in UTC, or [`LATEST`].
     Restore(i64),
 }
 
@@ -93,6 +107,8 @@ pub struct Procedure {
     pub poolers: Value,
     /// The value of `synchronous_mode_strict` from the commit until a standby is synchronous, if it differs.
     pub strict_meanwhile: Option<bool>,
+    /// When the new data replaced the old. Version 0.3.0 has not recorded that.
+    pub committed: Option<WallTime>,
 }
 
 impl Procedure {
@@ -132,7 +148,8 @@ impl Procedure {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Step {
-    /// Look for obstacles, and rehearse an upgrade. This is the only step before `/procedure` exists.
+    /// Look for obstacles, and rehearse an upgrade. This is the only step before `/procedure` exists; it needs
+    /// `/rehearsal` instead.
     Survey(Goal),
     /// Confirm that the member takes part, and report which data it has.
     Status,
@@ -148,7 +165,7 @@ pub enum Step {
     Seal,
     /// Behave as if the tag `nofailover` were set, for [`ABSTENTION`].
     Abstain,
-    /// Report the end of the WAL on this standby's disk.
+    /// Report the end of the WAL on this standby's disk, and whether its replay is delayed.
     Position,
     /// Shut down as usual, and then serve only these requests.
     Park,
@@ -167,13 +184,22 @@ pub enum Step {
 }
 
 /// The body of `POST /garden/procedure`.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Request {
     /// [`Procedure::run`].
     pub run: u64,
     /// What to do.
     pub step: Step,
+}
+
+impl Request {
+    /// Whether this is the survey that `/rehearsal` permits.
+    pub fn is_permitted_survey(self, snapshot: &Snapshot) -> bool {
+        let entry = snapshot.entries.get(&Key::Rehearsal.to_string());
+        let permitted = entry.and_then(|entry| serde_json::from_str(&entry.value).ok());
+        matches!(self.step, Step::Survey(_)) && permitted == Some(self)
+    }
 }
 
 /// The result of a step. Each step fills the fields that apply to it.
@@ -192,6 +218,8 @@ pub struct Report {
     pub bytes: u64,
     /// The end of the WAL.
     pub position: Option<Lsn>,
+    /// Replay waits for `recovery_min_apply_delay`.
+    pub is_delayed: bool,
     /// The system identifier and the timeline of the new data.
     pub identity: Option<(SystemId, Timeline)>,
     /// Whether the old data and its programs still exist.
