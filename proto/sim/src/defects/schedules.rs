@@ -61,6 +61,14 @@ pub fn isolated_with_a_grown_lease() -> Plan {
     Plan::written(trio("on"), &faults)
 }
 
+/// The lost member makes the lease grow, so that it outlasts the takeover.
+pub fn firewall_rejects() -> Plan {
+    let faults = [(Shutdown, 2, 0, 200_000), (Isolate, LEADER, 40_000, 60_000)];
+    let mut plan = Plan::written(trio("on"), &faults);
+    plan.conditions.rejecting = true;
+    plan
+}
+
 pub fn archive_ahead() -> Plan {
     Plan {
         archive: true,

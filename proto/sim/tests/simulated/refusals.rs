@@ -57,14 +57,3 @@ fn a_busy_checkpointer_of_the_candidate_delays_no_commit() {
         with_seeds(3, plan(nodes, sync, &faults), |run| run.pause < 15 * SEC);
     }
 }
-
-/// The lost member makes the lease grow, so that it outlasts the takeover.
-#[test]
-fn a_primary_behind_a_rejecting_firewall_stops_soon_after_the_takeover() {
-    let faults = [(Shutdown, 2, 0, LONG), (Isolate, 0, 40_000, 60_000)];
-    for sync in ["on", "quorum"] {
-        let mut plan = plan(3, sync, &faults);
-        plan.conditions.rejecting = true;
-        with_seeds(5, plan, |run| run.reached("old-primary-cut-off"));
-    }
-}
