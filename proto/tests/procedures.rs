@@ -94,17 +94,9 @@ fn script(world: &World, work: &Work) -> Vec<Act> {
                 Record(Event::Stopping(Value::Null)),
             ]
         }
-        Work::Stop => {
-            let reserves = present
-                .iter()
-                .filter(|n| !upgrades || **n != origin)
-                .map(|n| name(*n));
-            let found = Record(Event::ReservesFound(Epoch(1), reserves.collect()));
-            let acts = all(Step::Park).chain([found, Ask(origin, Step::Convert)]);
-            let acts = acts.chain(upgrades.then_some(Ask(origin, Step::Switch)));
-            acts.chain([Record(Event::Committed(WallTime(0)))])
-                .collect()
-        }
+        Work::Stop => all(Step::Park)
+            .chain(convert_and_commit(&present, origin, upgrades))
+            .collect(),
         Work::Undo => join(world.owner).chain([Record(Event::Undone)]).collect(),
         Work::Start => {
             let leader = index(&procedure.leader);
@@ -139,6 +131,15 @@ fn script(world: &World, work: &Work) -> Vec<Act> {
             .collect(),
         Work::End => all(Step::End).chain([Close]).collect(),
     }
+}
+
+fn convert_and_commit(present: &[usize], origin: usize, upgrades: bool) -> Vec<Act> {
+    let reserves = present.iter().filter(|n| !upgrades || **n != origin);
+    let found = Event::ReservesFound(Epoch(1), reserves.map(|n| name(*n)).collect());
+    let mut acts = vec![Act::Record(found), Act::Ask(origin, Step::Convert)];
+    acts.extend(upgrades.then_some(Act::Ask(origin, Step::Switch)));
+    acts.push(Act::Record(Event::Committed(WallTime(0))));
+    acts
 }
 
 impl World {

@@ -62,8 +62,8 @@ pub(super) fn server_as_member(programs: &Programs, state: &State, layout: &Layo
     }
 }
 
-/// Starts and stops the upgraded data once, after the commit. `pg_upgrade` leaves a checkpoint of `wal_level = minimal`,
-/// from which a member whose first start was interrupted could not recover.
+/// Starts and stops the upgraded data once, after the commit. If its last checkpoint has `wal_level = minimal`, a
+/// member whose first start is interrupted cannot recover.
 pub(super) async fn seal(programs: &Programs, state: &State) -> Result<()> {
     let dir = &state.new.data_dir;
     let has_been_a_member = [pgdata::STATE_FILE, "standby.signal"]
@@ -241,6 +241,7 @@ pub(super) async fn convert(programs: &Programs, state: &mut State) -> Result<Re
     state.set_staged(Staged::Nothing)?;
     copy_altered_settings(state, &new)?;
     let seconds = pg_upgrade(&old, &new, state).await?;
+    sync_last_checkpoint(&state.staging()).context("could not sync the upgraded data")?;
     config_files::into_staging(state)?;
     let report = Report {
         seconds,
@@ -249,6 +250,16 @@ pub(super) async fn convert(programs: &Programs, state: &mut State) -> Result<Re
     };
     state.set_staged(Staged::Upgraded(report.clone()))?;
     Ok(report)
+}
+
+/// After it has synced the directory, `pg_upgrade` runs the server once more with `fsync = off`.
+fn sync_last_checkpoint(dir: &Path) -> std::io::Result<()> {
+    let wal = dir.join("pg_wal");
+    for entry in fs::read_dir(&wal)? {
+        fs::File::open(entry?.path())?.sync_all()?;
+    }
+    fs::File::open(wal)?.sync_all()?;
+    fs::File::open(dir.join("global/pg_control"))?.sync_all()
 }
 
 /// Gives a new cluster the settings of `ALTER SYSTEM`, such as libraries to preload.

@@ -130,6 +130,10 @@ exec $bin/postgres "$@""#;
         leader
             .reconfigure(&json!({"postgresql": {"bin_name": {"postgres": name}}}))
             .await?;
+        // A power cut leaves the same checkpoint if it loses the last writes of `pg_upgrade`.
+        leader
+            .reconfigure(&json!({"garden": {"new_archive": "$HOME/../pg18/pg_resetwal $DATA_DIR"}}))
+            .await?;
         let cut = async {
             chaos_tests::wait::until(
                 "the first start",
