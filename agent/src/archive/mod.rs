@@ -79,7 +79,7 @@ pub(crate) async fn keep_whole(
     };
     let (mut alarm, mut logged) = (crate::alarm::Alarm::default(), None);
     loop {
-        // The first round does not wait, because a leader that is lost before it has told no member what it owes.
+        // The first round does not wait: until then, no other member knows which WAL the leader owes.
         let awaits_server =
             keeper.ledger.system().is_none() && usable_sample(&published.borrow()).is_none();
         let server_runs = async {
