@@ -115,11 +115,15 @@ fn pgbackrest_takes_the_files_with_a_queue_limit_and_asynchronously() {
             );
             member.edit(&parameters(json!({"archive_command": command})))?;
         }
+        // An asynchronous push holds the lock that `stanza-create` needs.
+        let down = archive.join("down");
+        fs::write(&down, "")?;
         start(&cluster).await?;
         shell(
             &cluster.member(0)?.data_dir(),
             &format!("{program} --pg1-path=$PWD --no-online stanza-create"),
         )?;
+        fs::remove_file(down)?;
         let names = backlog(&cluster, &archive, 3).await?;
         hand_over(&cluster, &archive).await?;
         appear(&archive, &names).await
