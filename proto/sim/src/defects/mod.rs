@@ -30,18 +30,6 @@ pub const OPEN: &[Defect] = &[
         schedule: schedules::outage_during_maintenance,
     },
     Defect {
-        name: "behind a rejecting firewall, a replaced primary passes the health check for half of garden.patience",
-        symptoms: &["overlap: a primary that was cut off"],
-        cause: |w| {
-            w.conditions.rejecting
-                && w.faults
-                    .iter()
-                    .any(|f| matches!(f.kind, Kind::Isolate | Kind::CutAfterWrite))
-        },
-        fatal: false,
-        schedule: schedules::firewall_rejects,
-    },
-    Defect {
         name: "an empty member bootstraps a second cluster in an emptied etcd",
         symptoms: &["S22:"],
         cause: |w| {

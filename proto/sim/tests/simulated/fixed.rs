@@ -47,6 +47,7 @@ pass!(
     diverged_candidate,
     disk_lost_after_a_cut_off,
     isolated_with_a_grown_lease,
+    firewall_rejects,
     archive_ahead,
     leader_returns_and_recovers,
     crash_without_rewind,

@@ -58,9 +58,13 @@ pub(super) fn may_be_replaced(cx: &mut Context, tenure: &Tenure) -> bool {
     } else {
         Duration::ZERO
     };
-    cx.unchallenged_until = Some(contact + limit - unnoticed);
-    if is_shut_out(cx, view, at_the_latest) {
-        cx.unchallenged_until = Some(now);
+    let refusals = refusals(cx, view, at_the_latest);
+    let unchallenged_until = |due: MonoTime| match refusals {
+        Refusals::TooFew => Some(due - unnoticed),
+        Refusals::Recent | Refusals::Lasting => Some(now),
+    };
+    cx.unchallenged_until = unchallenged_until(contact + limit);
+    if refusals == Refusals::Lasting {
         return true;
     }
     if now < contact + limit / 2 {
@@ -70,7 +74,7 @@ pub(super) fn may_be_replaced(cx: &mut Context, tenure: &Tenure) -> bool {
     let (voters, needed) = voters(cx, view);
     let reached = last_reached(cx, tenure.epoch, extended, &voters, needed);
     let due = cx.memory.fencing.had_contact(reached) + limit;
-    cx.unchallenged_until = Some(due - unnoticed);
+    cx.unchallenged_until = unchallenged_until(due);
     // A doubt suffices to fail the health checks, but not to stop the primary (guarantee L12).
     let due = due.max(at_the_latest + limit);
     cx.wake_in(peers::FIRST_RESULTS);
@@ -85,16 +89,26 @@ pub(super) fn may_be_replaced(cx: &mut Context, tenure: &Tenure) -> bool {
     peers::once(cx, &voters, due).is_some() && !cx.memory.stalls.has_just_ended(now)
 }
 
+/// Whether the standbys that could replace us refuse connections while etcd is unreachable.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Refusals {
+    TooFew,
+    /// The health checks fail. etcd may only be electing its leader, so the primary keeps running.
+    Recent,
+    /// The primary stops.
+    Lasting,
+}
+
 /// A standby takes a refused connection and the end of its stream for the leader's death, and does not wait. A firewall
 /// that rejects shows us the same, so without etcd or grants we must not wait either. The worst case: etcd fails just
 /// when the processes of the synchronous standbys die, and the primary stops although etcd returns within its lease.
-fn is_shut_out(cx: &mut Context, view: &ClusterView, extended: MonoTime) -> bool {
+fn refusals(cx: &mut Context, view: &ClusterView, extended: MonoTime) -> Refusals {
     let now = cx.seen.now;
     if cx.seen.dcs.confirmed || cx.memory.leading.failsafe_until() > Some(now) {
-        return false;
+        return Refusals::TooFew;
     }
     let Some(sample) = cx.sample() else {
-        return false;
+        return Refusals::TooFew;
     };
     cx.probe(peers::FIRST_RESULTS);
     let (mut gone, needed) = voters(cx, view);
@@ -104,26 +118,30 @@ fn is_shut_out(cx: &mut Context, view: &ClusterView, extended: MonoTime) -> bool
             && !senders.any(|sender| name.same_standby(&sender.application_name))
     });
     if gone.len() < needed.max(1) {
-        return false;
+        return Refusals::TooFew;
     }
     let due = extended + cx.settings.cluster.native.patience.duration() / 2;
+    let have_refused = |cx: &Context, since| {
+        let answers = (gone.iter()).filter_map(|name| peers::received_from(cx, name, since));
+        answers.filter(|a| a.host == Host::Refuses).count() >= needed
+    };
     if now < due || cx.memory.stalls.has_just_ended(now) {
         cx.wake(due.max(now + peers::FIRST_RESULTS));
-        return false;
+        peers::poll(cx, &gone, peers::FIRST_RESULTS);
+    } else {
+        peers::once(cx, &gone, due);
+        if have_refused(cx, due) {
+            if cx.seen.job.is_none() {
+                let text = "etcd is unreachable, and the synchronous standbys refuse connections: they may be taking over";
+                cx.log(LogLevel::Warning, text);
+            }
+            return Refusals::Lasting;
+        }
     }
-    peers::once(cx, &gone, due);
-    let answers = gone
-        .iter()
-        .filter_map(|name| peers::received_from(cx, name, due));
-    let is_refused = answers
-        .filter(|answer| answer.host == Host::Refuses)
-        .count()
-        >= needed;
-    if is_refused && cx.seen.job.is_none() {
-        let text = "etcd is unreachable, and the synchronous standbys refuse connections: they may be taking over";
-        cx.log(LogLevel::Warning, text);
+    match have_refused(cx, extended) {
+        true => Refusals::Recent,
+        false => Refusals::TooFew,
     }
-    is_refused
 }
 
 /// The period in which the lease was last extended, and the length by which the standbys wait.
