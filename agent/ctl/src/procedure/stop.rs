@@ -1,6 +1,7 @@
 //! The stage `Stop`: parks all members, and commits. The leader stops first, so that the standbys get all its WAL.
 
 use super::run::{Run, facts, keys, primary};
+use crate::access::checkpoints;
 use crate::access::poolers::Poolers;
 use crate::error::{CtlResult, says};
 use crate::say;
@@ -48,13 +49,15 @@ impl Run<'_> {
                     .members()
                     .filter(|(name, _)| self.agents.urls.contains_key(name))
             };
-            // The second round writes what has changed during the first. A failure only makes the shutdown longer.
-            for _ in 0..2 {
+            checkpoints::repeat(async || {
+                // A failure only makes the shutdown longer.
                 join_all(members().map(|(name, record)| {
                     session.demand(name, record, Method::POST, "garden/checkpoint", None)
                 }))
                 .await;
-            }
+                Ok(())
+            })
+            .await?;
         }
         let mut poolers = self.poolers();
         if holds && poolers.is_empty() {

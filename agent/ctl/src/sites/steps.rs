@@ -3,6 +3,7 @@
 use super::record::{self, KEY, Record, STANDBY, Stage};
 use super::wait::{self, Site, number, text};
 use super::{TARGET_LIMIT, detour, identity, proof, survey, way_back};
+use crate::access::checkpoints;
 use crate::access::poolers::Poolers;
 use crate::args::SwitchoverSite;
 use crate::error::{CtlResult, says};
@@ -17,26 +18,14 @@ pub const ROLE_LIMIT: Duration = Duration::from_secs(90);
 const EXPLAIN: &str =
     "`gardenctl explain` in that site shows why. Run this command again afterwards";
 
-/// Shortens the shutdown by a checkpoint, and stores the record.
+/// Shortens the shutdown by checkpoints, and stores the record.
 pub async fn prepare(
     source: Site<'_>,
     target: Site<'_>,
     args: &SwitchoverSite,
     poolers: &Poolers,
 ) -> CtlResult<Record> {
-    if let Some(leader) = source.cluster.leader_member() {
-        let response = upkeep(source.session, leader, "checkpoint").await?;
-        if !response.status.is_success() {
-            return says(
-                format!(
-                    "{} has not run the checkpoint (status {})",
-                    leader.0,
-                    response.status.as_u16()
-                ),
-                "check the log of its agent, and that it has the version of this program",
-            );
-        }
-    }
+    checkpoints::repeat(async || checkpoint(source).await).await?;
     await_archiver(source, args).await?;
     let timeline = survey::caught_up(source, target, args).await?;
     let record = Record {
@@ -51,6 +40,23 @@ pub async fn prepare(
     };
     record::write(source.cluster, &[record.at(Stage::Begun)]).await?;
     Ok(record)
+}
+
+async fn checkpoint(source: Site<'_>) -> CtlResult<()> {
+    if let Some(leader) = source.cluster.leader_member() {
+        let response = upkeep(source.session, leader, "checkpoint").await?;
+        if !response.status.is_success() {
+            return says(
+                format!(
+                    "{} has not run the checkpoint (status {})",
+                    leader.0,
+                    response.status.as_u16()
+                ),
+                "check the log of its agent, and that it has the version of this program",
+            );
+        }
+    }
+    Ok(())
 }
 
 /// The primary's shutdown would wait for its archiver, and so would the way back. Waits for as long as the backlog shrinks.

@@ -10,12 +10,6 @@ use crate::core::seen::{Checkpoints, Task, TaskResult};
 use crate::time::human;
 use std::time::Duration;
 
-/// No checkpoint follows one that was this short.
-const SHORT: Duration = Duration::from_millis(500);
-
-/// No checkpoint follows one that took this share of the previous one.
-const STAGNANT: f64 = 0.8;
-
 /// Orders the next checkpoint, and returns whether no more are needed. While other members are `awaited`, only the
 /// first one runs, because each checkpoint causes full-page writes that they would have to replay.
 pub fn suffice(
@@ -47,14 +41,8 @@ pub fn suffice(
 }
 
 fn note(cx: &mut Context, rounds: &mut Checkpoints, took: Duration) {
-    rounds.first.get_or_insert(took);
-    let share = rounds
-        .last
-        .replace(took)
-        .map(|last| took.div_duration_f64(last).min(1.0));
-    rounds.predicted = Some(took.mul_f64(share.unwrap_or(1.0)));
-    rounds.suffice = took <= SHORT || share >= Some(STAGNANT);
-    if took > SHORT {
+    rounds.note(took);
+    if took > Checkpoints::SHORT {
         let text = format!(
             "checkpoint {} before the stop took {}",
             rounds.count,

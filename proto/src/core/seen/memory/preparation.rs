@@ -52,6 +52,23 @@ pub struct Checkpoints {
     pub suffice: bool,
 }
 
+impl Checkpoints {
+    /// No checkpoint follows one that was this short.
+    pub const SHORT: Duration = Duration::from_millis(500);
+
+    /// No checkpoint follows one that took this share of the previous one.
+    const STAGNANT: f64 = 0.8;
+
+    /// Records a finished checkpoint, and decides whether another one is worthwhile.
+    pub fn note(&mut self, took: Duration) {
+        self.first.get_or_insert(took);
+        let previous = self.last.replace(took);
+        let share = previous.map(|previous| took.div_duration_f64(previous).min(1.0));
+        self.predicted = Some(took.mul_f64(share.unwrap_or(1.0)));
+        self.suffice = took <= Self::SHORT || share >= Some(Self::STAGNANT);
+    }
+}
+
 impl Preparation {
     /// A preparation that begins `now`.
     pub fn new(change: PlannedChange, successors: Vec<MemberName>, now: MonoTime) -> Self {
