@@ -103,6 +103,19 @@ fn a_truncated_file_is_named_and_replaced_once_it_is_deleted() {
 }
 
 #[test]
+#[ignore = "waits for more than a minute"]
+fn a_slow_command_is_not_interrupted() {
+    let store = "test ! -e $A/down && test ! -e $A/%f && \
+        { head -c 9000 %p; test ! -e $A/%f.slow || sleep 65; tail -c +9001 %p; } >$A/%f && touch $A/%f.whole";
+    with_commands(store, FETCH, async |cluster, archive| {
+        let name = backlog(cluster, archive, 3).await?.remove(0);
+        fs::write(archive.join(format!("{name}.slow")), "")?;
+        hand_over(cluster, archive).await?;
+        appear(archive, &[format!("{name}.whole")]).await
+    });
+}
+
+#[test]
 fn pgbackrest_takes_the_files_with_a_queue_limit_and_asynchronously() {
     cluster_test("archive_queue", async {
         let (cluster, archive) = archiving(2)?;

@@ -36,6 +36,19 @@ fn a_backup_from_after_the_target_is_refused() {
 }
 
 #[test]
+fn the_abbreviation_of_another_zone_is_not_dropped() {
+    with_backup(1, async |cluster, _, _| {
+        let plan = [
+            "restore",
+            "--to",
+            "2026-01-15 10:00:00.123 CHADT",
+            "--dry-run",
+        ];
+        refused(cluster, &plan, "CHADT").await.map(drop)
+    });
+}
+
+#[test]
 fn a_second_restore_follows_the_timeline_that_was_in_use_at_its_target() {
     with_backup(1, async |cluster, leader, early| {
         let later = order(leader).await?;

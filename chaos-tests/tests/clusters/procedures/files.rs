@@ -39,6 +39,46 @@ fn no_standby_gets_the_leaders_key() {
 }
 
 #[test]
+fn a_standby_keeps_its_linked_key() {
+    with_cluster(2, Layout::Plain, async |cluster| {
+        for member in cluster.members() {
+            furnish(member, true).await?;
+            shell(member, "sed -i /pg_tuning/d data/postgresql.base.conf")?;
+        }
+        cluster.ctl_ok(&UPGRADE).await?;
+        have_their_own_files(cluster)
+    });
+}
+
+#[test]
+fn an_included_file_stays_in_force() {
+    with_cluster(1, Layout::Plain, async |cluster| {
+        let leader = cluster.member(0)?;
+        furnish(leader, false).await?;
+        cluster.ctl_ok(&UPGRADE).await?;
+        let included =
+            "SELECT setting FROM pg_file_settings WHERE sourcefile LIKE '%/pg_tuning.conf'";
+        ensure!(leader.sql(included).await? == leader.name);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_collation_of_another_version_is_named() {
+    with_cluster(1, Layout::Plain, async |cluster| {
+        let indexed = "CREATE COLLATION german (provider = icu, locale = 'de', version = '1.0'); \
+            CREATE TABLE names (name text COLLATE german PRIMARY KEY)";
+        cluster.member(0)?.sql(indexed).await?;
+        let printed = cluster.ctl_ok(&UPGRADE).await?;
+        ensure!(
+            printed.contains("the collation german has changed"),
+            "{printed}"
+        );
+        Ok(())
+    });
+}
+
+#[test]
 fn the_operators_files_are_kept_and_finish_names_what_it_deletes() {
     with_cluster(1, Layout::Plain, async |cluster| {
         let leader = cluster.member(0)?;
