@@ -12,9 +12,11 @@ use crate::core::judge::tenure::Tenure;
 use crate::core::rules::context::Context;
 use crate::core::rules::steps::peers::{self, Whom};
 use crate::core::seen::{HeldRecord, Host, PeerAnswer, Task, TaskResult};
-use crate::dcs::{ClusterView, MemberRecord};
+use crate::dcs::txn::TxnOutcome;
+use crate::dcs::{ClusterView, Compare, Key, MemberRecord, Txn};
 use crate::ids::{Epoch, MemberName, Revision};
 use crate::time::MonoTime;
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -90,7 +92,7 @@ pub(super) fn may_be_replaced(cx: &mut Context, tenure: &Tenure) -> bool {
 }
 
 /// Whether the standbys that could replace us refuse connections while etcd is unreachable.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Refusals {
     TooFew,
     /// The health checks fail. etcd may only be electing its leader, so the primary keeps running.
@@ -103,34 +105,32 @@ enum Refusals {
 /// that rejects shows us the same, so without etcd or grants we must not wait either. The worst case: etcd fails just
 /// when the processes of the synchronous standbys die, and the primary stops although etcd returns within its lease.
 fn refusals(cx: &mut Context, view: &ClusterView, extended: MonoTime) -> Refusals {
-    let now = cx.seen.now;
-    if cx.seen.dcs.confirmed || cx.memory.leading.failsafe_until() > Some(now) {
+    let (now, has_etcd) = (cx.seen.now, cx.seen.dcs.confirmed);
+    if cx.memory.leading.failsafe_until() > Some(now) || cx.sample().is_none() {
         return Refusals::TooFew;
     }
-    let Some(sample) = cx.sample() else {
+    // While a standby streams, it is likelier that one node has died with etcd's leader. HAProxy would close all sessions.
+    let is_alone = !view.members.keys().any(|name| streams(cx, name));
+    if !has_etcd {
+        cx.probe(peers::FIRST_RESULTS);
+    } else if !is_alone {
         return Refusals::TooFew;
-    };
-    cx.probe(peers::FIRST_RESULTS);
+    }
     let (mut gone, needed) = voters(cx, view);
-    gone.retain(|name| {
-        let mut senders = sample.wal_senders.iter();
-        view.member(name).is_some_and(MemberRecord::is_running)
-            && !senders.any(|sender| name.same_standby(&sender.application_name))
-    });
+    gone.retain(|name| has_disconnected(cx, name));
     if gone.len() < needed.max(1) {
         return Refusals::TooFew;
     }
     let due = extended + cx.settings.cluster.native.patience.duration() / 2;
-    let have_refused = |cx: &Context, since| {
-        let answers = (gone.iter()).filter_map(|name| peers::received_from(cx, name, since));
-        answers.filter(|a| a.host == Host::Refuses).count() >= needed
-    };
-    if now < due || cx.memory.stalls.has_just_ended(now) {
+    let recent = refusing(cx, &gone, extended);
+    if has_etcd || now < due || cx.memory.stalls.has_just_ended(now) {
         cx.wake(due.max(now + peers::FIRST_RESULTS));
+        // A firewall limits the rate of its refusals, so a repeated request might get none.
+        gone.retain(|name| !recent.contains_key(name));
         peers::poll(cx, &gone, peers::FIRST_RESULTS);
     } else {
         peers::once(cx, &gone, due);
-        if have_refused(cx, due) {
+        if refusing(cx, &gone, due).len() >= needed {
             if cx.seen.job.is_none() {
                 let text = "etcd is unreachable, and the synchronous standbys refuse connections: they may be taking over";
                 cx.log(LogLevel::Warning, text);
@@ -138,10 +138,53 @@ fn refusals(cx: &mut Context, view: &ClusterView, extended: MonoTime) -> Refusal
             return Refusals::Lasting;
         }
     }
-    match have_refused(cx, extended) {
+    let refused_at = recent.values().copied().min().unwrap_or(now);
+    match is_alone && recent.len() >= needed && (!has_etcd || is_etcd_silent(cx, refused_at)) {
         true => Refusals::Recent,
         false => Refusals::TooFew,
     }
+}
+
+/// Those of `whom` that have refused a connection at or after `since`, and when.
+fn refusing(cx: &Context, whom: &Whom, since: MonoTime) -> BTreeMap<MemberName, MonoTime> {
+    let refusal = |name: &MemberName| {
+        let answer = peers::received_from(cx, name, since)?;
+        (answer.host == Host::Refuses).then(|| (name.clone(), answer.asked_at))
+    };
+    whom.iter().filter_map(refusal).collect()
+}
+
+/// A watch seems healthy until its next check, so this sends a transaction that only compares. The worst case: all standbys are
+/// dead and etcd is slow, and the health checks fail until it responds. No synchronous commit is possible meanwhile.
+fn is_etcd_silent(cx: &mut Context, since: MonoTime) -> bool {
+    let has_responded = cx.outcome(Task::Challenge).is_some_and(|outcome| {
+        outcome.at >= since && !matches!(outcome.result, TaskResult::Txn(TxnOutcome::Unknown(_)))
+    });
+    if has_responded {
+        return false;
+    }
+    let leads = Compare::Value(Key::Leader, cx.settings.me.to_string());
+    cx.write(Task::Challenge, Txn::when(vec![leads], Vec::new()));
+    let due = since + peers::FIRST_RESULTS;
+    if cx.seen.now < due {
+        cx.wake(due);
+    }
+    cx.seen.now >= due
+}
+
+fn streams(cx: &Context, name: &MemberName) -> bool {
+    let mut senders = cx
+        .sample()
+        .into_iter()
+        .flat_map(|sample| &sample.wal_senders);
+    senders.any(|sender| name.same_standby(&sender.application_name))
+}
+
+/// Whether a standby's stream has ended although it was not shut down.
+fn has_disconnected(cx: &Context, name: &MemberName) -> bool {
+    cx.sample().is_some()
+        && cx.member(name).is_some_and(MemberRecord::is_running)
+        && !streams(cx, name)
 }
 
 /// The period in which the lease was last extended, and the length by which the standbys wait.
@@ -175,11 +218,12 @@ fn last_reached(
     voters: &Whom,
     needed: usize,
 ) -> MonoTime {
-    let is_ours = |answer: &&PeerAnswer| match &answer.status {
-        Some(status) => status.epoch <= epoch,
-        None => answer.host != Host::Silent,
-    };
     let reached = |name| {
+        let is_ours = |answer: &&PeerAnswer| match &answer.status {
+            Some(status) => status.epoch <= epoch,
+            None if answer.host == Host::Refuses => !has_disconnected(cx, name),
+            None => answer.host != Host::Silent,
+        };
         peers::received_from(cx, name, since)
             .filter(is_ours)
             .map_or(since, |answer| answer.asked_at)
@@ -192,8 +236,8 @@ fn last_reached(
         .unwrap_or(cx.seen.now)
 }
 
-/// The standbys that could replace us, and how many of them that takes. If a write of `/sync` has had no response, any
-/// standby for which commits wait may suffice.
+/// The standbys that could replace us, and how many of them that takes. If a write of `/sync` has had no response,
+/// `synchronous_standby_names` tells instead.
 fn voters(cx: &Context, view: &ClusterView) -> (Whom, usize) {
     let in_doubt = cx.sync_write_is_open();
     let named = cx
@@ -206,15 +250,89 @@ fn voters(cx: &Context, view: &ClusterView) -> (Whom, usize) {
         .unwrap_or_default();
     let mut voters = peers::known(cx);
     let is_named = |name: &MemberName| named.names.iter().any(|n| name.same_standby(n));
-    // Guarantee S3 makes every takeover involve one of those.
+    // Guarantee S3 makes every takeover involve so many of those that the rest cannot acknowledge a commit.
     let only_named = voters.iter().any(is_named);
     voters.retain(|name| is_named(name) || (!only_named && view.sync.lists(name)));
-    (
-        voters,
-        if in_doubt {
-            1
-        } else {
-            cut_offs::needed(view, &cx.settings.cluster)
-        },
-    )
+    let needed = if only_named {
+        voters.len().saturating_sub(named.count as usize) + 1
+    } else if in_doubt {
+        1
+    } else {
+        cut_offs::needed(view, &cx.settings.cluster)
+    };
+    (voters, needed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::rules::fixture::{Fixture, NOW, leader};
+    use serde_json::json;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn quorum() -> Fixture {
+        leader(json!({"synchronous_mode": "quorum"})).synchronous("a", "b,c", 1, "ANY 1 (b,c)")
+    }
+
+    /// etcd is unreachable. These standbys have disconnected, and have refused a connection half a second ago.
+    fn refused_by(names: &[&str], mut scene: Fixture) -> Fixture {
+        scene.seen.dcs.view = Some(scene.view());
+        scene.seen.dcs.confirmed = false;
+        for name in names {
+            scene
+                .sample()
+                .wal_senders
+                .retain(|sender| sender.application_name != *name);
+            let answer = PeerAnswer {
+                asked_at: NOW - SECOND / 2,
+                host: Host::Refuses,
+                ..PeerAnswer::default()
+            };
+            scene.seen.peers.insert((*name).into(), answer);
+        }
+        scene
+    }
+
+    fn context(scene: &Fixture) -> Context<'_> {
+        Context::new(&scene.seen, &scene.memory, &scene.settings)
+    }
+
+    #[test]
+    fn an_open_write_of_sync_does_not_make_one_standby_a_quorum() {
+        let mut scene = refused_by(&["b"], quorum());
+        scene.seen.in_flight.insert(Task::Sync);
+        assert_eq!(voters(&context(&scene), &scene.view()).1, 2);
+    }
+
+    #[test]
+    fn a_leader_with_a_connected_standby_waits_for_etcds_election() {
+        let classic = leader(json!({"synchronous_mode": true})).synchronous("a", "b", 0, "b");
+        let scene = refused_by(&["b"], classic);
+        assert_eq!(
+            refusals(&mut context(&scene), &scene.view(), NOW - SECOND),
+            Refusals::TooFew
+        );
+    }
+
+    #[test]
+    fn a_refusal_is_not_replaced_by_a_request_that_the_firewall_may_drop() {
+        let scene = refused_by(&["b", "c"], quorum());
+        let mut cx = context(&scene);
+        assert_eq!(
+            refusals(&mut cx, &scene.view(), NOW - SECOND),
+            Refusals::Recent
+        );
+        assert_eq!(cx.actions, []);
+    }
+
+    #[test]
+    fn a_refusal_by_one_standby_does_not_hide_the_silence_of_the_other() {
+        let scene = refused_by(&["b"], quorum());
+        let (cx, since) = (context(&scene), NOW - SECOND);
+        assert_eq!(
+            last_reached(&cx, Epoch(1), since, &peers::known(&cx), 2),
+            since
+        );
+    }
 }
