@@ -217,7 +217,8 @@ fn the_commands_of_the_restore_page_bring_back_what_was_lost() {
 async fn restore(host: &mut Host<'_>, name: &str, first: &str) -> Result<()> {
     let cluster = host.cluster;
     let mut moment = None;
-    for mut block in page(name)? {
+    let blocks = page(name)?.into_iter();
+    for mut block in blocks.filter(|block| block.not_run.is_none()) {
         if moment.is_none() && block.text.contains(first) {
             moment = Some(lose_a_table(cluster).await?);
         }
