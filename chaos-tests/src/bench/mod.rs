@@ -34,8 +34,22 @@ pub enum Part {
     Upgrade,
     /// What `gardenctl restore` adds to the time of pgBackRest and recovery.
     Restore,
-    /// `upgrade`, `restore` and `switchover-site` once each on the large database, with what the parts `large` and `upgrade` need.
-    LargeProcedures,
+    /// One `gardenctl upgrade` of the large database. Needs what the parts `large` and `upgrade` need.
+    LargeUpgrade,
+    /// One `gardenctl restore` of the large database.
+    LargeRestore,
+    /// One `gardenctl switchover-site` of the large database.
+    LargeSites,
+}
+
+impl Part {
+    /// Whether it uses the large database.
+    pub fn is_large(self) -> bool {
+        matches!(
+            self,
+            Self::Large | Self::LargeUpgrade | Self::LargeRestore | Self::LargeSites
+        )
+    }
 }
 
 /// Everything that was measured.
@@ -69,9 +83,9 @@ impl Figures {
 pub async fn run(builder: Builder, parts: &[Part], rounds: usize, shrink: u64) -> Result<Figures> {
     let mut figures = Figures::default();
     for part in parts {
-        let builder = match part {
-            Part::Large | Part::LargeProcedures => large::configure(builder.clone(), shrink),
-            _ => builder.clone(),
+        let builder = match part.is_large() {
+            true => large::configure(builder.clone(), shrink),
+            false => builder.clone(),
         };
         let (progress, figures) = (figures.progress, &mut figures);
         let cluster = start(builder.clone(), *part, progress);
@@ -80,7 +94,9 @@ pub async fn run(builder: Builder, parts: &[Part], rounds: usize, shrink: u64) -
             Part::Asynchronous => gaps::asynchronous(&cluster.await?, rounds, figures).await?,
             Part::Maintenance => maintenance::measure(&cluster.await?, rounds, figures).await?,
             Part::Large => large::measure(&cluster.await?, rounds, shrink, figures).await?,
-            Part::LargeProcedures => large::procedures::measure(builder, shrink, figures).await?,
+            Part::LargeUpgrade => large::procedures::upgrade(builder, shrink, figures).await?,
+            Part::LargeRestore => large::procedures::restore(builder, shrink, figures).await?,
+            Part::LargeSites => large::procedures::swap(builder, shrink, figures).await?,
             Part::Costs => costs::measure(&cluster.await?, figures).await?,
             Part::Upgrade => procedures::upgrade(builder, rounds, figures).await?,
             Part::Restore => procedures::restore(builder, rounds, figures).await?,

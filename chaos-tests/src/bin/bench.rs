@@ -61,7 +61,7 @@ fn run(args: &Args) -> Result<()> {
     if let Some(postgres) = &args.postgres {
         ours = ours.with_postgres(postgres).context("--postgres")?;
     }
-    if args.parts.contains(&Part::Large) || args.parts.contains(&Part::LargeProcedures) {
+    if args.parts.iter().any(|part| part.is_large()) {
         chaos_tests::disks::enter()?;
     }
     let runtime = chaos_tests::runtime()?;
@@ -83,7 +83,12 @@ fn run(args: &Args) -> Result<()> {
         parts.retain(|part| {
             !matches!(
                 part,
-                Part::Sites | Part::Upgrade | Part::Restore | Part::LargeProcedures
+                Part::Sites
+                    | Part::Upgrade
+                    | Part::Restore
+                    | Part::LargeUpgrade
+                    | Part::LargeRestore
+                    | Part::LargeSites
             ) || !binaries.is_patroni()
         });
         runtime.block_on(bench::run(builder(binaries), &parts, rounds, args.shrink))

@@ -13,17 +13,11 @@ use tokio::time::sleep;
 
 const SAMPLE: Duration = Duration::from_millis(250);
 
-pub(in crate::bench) async fn measure(
+pub(in crate::bench) async fn upgrade(
     builder: Builder,
     shrink: u64,
     figures: &mut Figures,
 ) -> Result<()> {
-    upgrade(builder.clone(), shrink, figures).await?;
-    restore(builder.clone(), shrink, figures).await?;
-    swap(builder, shrink, figures).await
-}
-
-async fn upgrade(builder: Builder, shrink: u64, figures: &mut Figures) -> Result<()> {
     let cluster = &procedures::upgradable(builder, Layout::Plain).await?;
     let (database, leader) = (Database { cluster, shrink }, whole(cluster).await?);
     database.create(leader).await?;
@@ -44,7 +38,11 @@ async fn upgrade(builder: Builder, shrink: u64, figures: &mut Figures) -> Result
     Ok(())
 }
 
-async fn restore(builder: Builder, shrink: u64, figures: &mut Figures) -> Result<()> {
+pub(in crate::bench) async fn restore(
+    builder: Builder,
+    shrink: u64,
+    figures: &mut Figures,
+) -> Result<()> {
     let cluster = &procedures::restorable(builder).await?;
     let (database, leader) = (Database { cluster, shrink }, whole(cluster).await?);
     database.create(leader).await?;
@@ -63,14 +61,24 @@ async fn restore(builder: Builder, shrink: u64, figures: &mut Figures) -> Result
     .map(drop)
 }
 
-async fn swap(builder: Builder, shrink: u64, figures: &mut Figures) -> Result<()> {
+pub(in crate::bench) async fn swap(
+    builder: Builder,
+    shrink: u64,
+    figures: &mut Figures,
+) -> Result<()> {
     let sites = Sites::start(builder).await?;
     let swap = sites.settle().await?;
     let cluster = &swap.from.cluster;
     let database = Database { cluster, shrink };
+    let far = Database {
+        cluster: &swap.to.cluster,
+        shrink,
+    };
+    far.throttle(false)?;
     database.create(swap.primary).await?;
     let clients = Pgbench::new(cluster, sites.bouncer.port).await?;
     let _load = database.make_busy(swap.primary).await?;
+    far.throttle(true)?;
     let run = async {
         let (moved, printed) = swap.run(&[]).await?;
         ensure!(moved, "{printed}");
