@@ -32,6 +32,7 @@ all_lints() {
     step "formatting" lint_cargo fmt --all --check
     step "shell scripts, Python, Ansible" ./deploy/lib/lint-scripts
     step "alert rules" alert_rules
+    step "the manual and its links" ./deploy/book
     step "clippy" lint_cargo clippy --locked --workspace --all-targets -- -D warnings
     # --all-targets leaves out the test programs that start servers, and overrides the pattern that names them.
     step "clippy, tests with servers" lint_cargo clippy "${targets[@]}" -- -D warnings

@@ -276,3 +276,15 @@ promtool_binary() {
     fi
     echo "$dir/usr/bin/promtool"
 }
+
+# mdbook_binary: prints the path of mdBook, which renders the manual.
+mdbook_binary() {
+    local release=0.5.2
+    local dir=$project/target/cache/conda-mdbook-$release
+    if command -v micromamba >/dev/null; then
+        conda "mdbook=$release" "$dir" && echo "$dir/bin/mdbook"
+    else
+        find_cargo
+        cargo_tool mdbook "$release" --no-default-features --features search >&2 && command -v mdbook
+    fi
+}
