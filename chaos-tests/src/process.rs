@@ -301,15 +301,18 @@ pub fn wait_stopped(pid: i32) -> Result<()> {
     Ok(())
 }
 
-/// CPU time that a process and its threads have used, user and system.
+/// CPU time that a process, its threads and its reaped children have used, user and system.
 pub fn cpu_time(pid: i32) -> Option<Duration> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // `utime` and `stime` are the fields 14 and 15. The first field after the name is the third one.
-    let mut fields = text
+    // `utime`, `stime`, `cutime` and `cstime` are the fields 14 to 17. The first field after the name is the third one.
+    let fields = text
         .get(text.rfind(')')? + 1..)?
         .split_whitespace()
         .skip(11);
-    let ticks: u64 = fields.next()?.parse::<u64>().ok()? + fields.next()?.parse::<u64>().ok()?;
+    let ticks: u64 = fields
+        .take(4)
+        .map(|field| field.parse::<u64>().ok())
+        .sum::<Option<_>>()?;
     Some(Duration::from_millis(ticks * TICK_MS))
 }
 

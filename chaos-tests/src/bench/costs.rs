@@ -21,19 +21,22 @@ pub(super) async fn measure(cluster: &Cluster, figures: &mut Figures) -> Result<
     let leader = cluster.member(cluster.settle(SETTLE_LIMIT).await?.leader)?;
     // Measure with HAProxy suspended, because the cost of health checks depends on how often it sends them.
     cluster.haproxy().signal(Signal::SIGSTOP)?;
-    let measured = idle(leader, figures).await;
+    let measured = idle(cluster, leader, figures).await;
     cluster.haproxy().signal(Signal::SIGCONT)?;
     measured?;
     one_write_a_second(cluster, leader, figures).await
 }
 
-async fn idle(leader: &Member, figures: &mut Figures) -> Result<()> {
+async fn idle(cluster: &Cluster, leader: &Member, figures: &mut Figures) -> Result<()> {
     let client = session::client(leader.postgres_port).await?;
     // One transaction that never ends, so that our own queries are not counted.
     client.batch_execute("BEGIN").await?;
     sleep(CALM_DOWN).await;
     let (cpu, queries) = (cpu_seconds(leader), transactions(&client).await?);
+    let of_all = || cluster.members().iter().map(cpu_seconds).sum::<f64>();
+    let before = of_all();
     sleep(MINUTE).await;
+    figures.note("idle cluster, CPU s a minute", of_all() - before);
     figures.note("idle leader, CPU s a minute", cpu_seconds(leader) - cpu);
     figures.note(
         "idle leader, queries a minute",
@@ -89,7 +92,18 @@ fn processes(member: &Member) -> impl Iterator<Item = i32> {
     [member.agent(), member.guardian()].into_iter().flatten()
 }
 
+/// Includes the guardian's helper processes, which have its arguments.
 fn cpu_seconds(member: &Member) -> f64 {
-    let used: Duration = processes(member).filter_map(process::cpu_time).sum();
+    let mut pids = process::below(&member.dir);
+    pids.retain(|pid| {
+        process::arguments(*pid)
+            .get(1)
+            .is_some_and(|word| word == "guardian")
+    });
+    let used: Duration = pids
+        .into_iter()
+        .chain(member.agent())
+        .filter_map(process::cpu_time)
+        .sum();
     used.as_secs_f64()
 }

@@ -2,6 +2,7 @@
 //! real-time priority and is fast enough, because the result otherwise follows the host's load.
 
 use super::Guardian;
+use super::load::Load;
 use crate::note::note;
 use crate::selftest::SelfTest;
 use crate::timer::moment;
@@ -15,6 +16,10 @@ use std::time::Duration;
 /// The pause between two self-tests. It starts at the minimum when the host becomes slow, and doubles.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// On a fast host whose load has not grown, this many tests in a row are left out. The worst case: a cause that no
+/// figure of [`Load`] shows is noticed after five minutes.
+const SKIPS_MAX: u32 = 9;
 
 /// The fencing time is this multiple of the measured time. The rest is a margin for higher load, and for the witness,
 /// which starts again if the kernel timer kills a slow guardian.
@@ -46,6 +51,9 @@ pub(super) struct Fitness {
     running: Option<SelfTest>,
     due: MonoTime,
     pause: Duration,
+    /// The load at the end of the last test.
+    load: Option<Load>,
+    skipped: u32,
 }
 
 impl Fitness {
@@ -88,7 +96,21 @@ impl Fitness {
         }
     }
 
+    /// Postpones a test that is due, if the last ones had time to spare and the host is unchanged.
+    fn skips(&mut self, now: MonoTime) -> bool {
+        let has_room = self.is_fast() && self.measured() * MARGIN * MARGIN <= self.bound;
+        let is_unchanged = || Some(!Load::now()?.has_grown(self.load?));
+        let skips = has_room && self.skipped < SKIPS_MAX && is_unchanged() == Some(true);
+        if skips {
+            self.skipped += 1;
+            self.due = now + self.pause;
+        }
+        skips
+    }
+
     fn record(&mut self, took: Option<Duration>) {
+        self.load = Load::now();
+        self.skipped = 0;
         self.lacks_namespace = self.lacks_namespace && !namespace::is_possible();
         if let Some(took) = took {
             if took > self.measured() * MARGIN {
@@ -153,6 +175,9 @@ impl Guardian {
                 .remaining(now)
                 .is_some_and(|left| left < clearance);
         if settled || urgent || fitness.running.is_some() || now.boot < fitness.due {
+            return;
+        }
+        if fitness.skips(now.boot) {
             return;
         }
         fitness.running = SelfTest::start(fitness.priority);

@@ -6,6 +6,7 @@
 
 mod agents;
 mod fitness;
+mod load;
 mod requests;
 mod sweep;
 
