@@ -44,7 +44,7 @@ use garden_config::{AgentConfig, Loader, LocalConfig};
 use garden_report::rest::Published;
 use proto::config::{ClusterConfig, Settings};
 use proto::core::decision::LogLevel;
-use proto::core::seen::{OldStore, PeerAnswer, Task, TaskResult};
+use proto::core::seen::{PeerAnswer, Task, TaskResult};
 use proto::core::{Decision, Memory, Observation};
 use proto::ids::{JobId, MemberName};
 use proto::lease::holder::{Claim, Holder};
@@ -187,7 +187,7 @@ struct Member {
     done: mpsc::Sender<Done>,
 
     /// What etcd's v2 store contains of this cluster.
-    old_store: watch::Receiver<OldStore>,
+    old_store: old_store::Poller,
     trust: Trust,
     /// An etcd outage was logged, and its end has not been logged yet.
     etcd_logged_away: bool,
@@ -277,7 +277,7 @@ impl Member {
         self.look(began);
         self.note_remembered();
         self.standby_slots_may_have_changed();
-        self.observation.dcs.old_store = self.old_store.borrow().clone();
+        self.observation.dcs.old_store = self.old_store.latest(self.observation.dcs.view.as_ref());
         let (decision, memory) =
             proto::core::decide(&self.observation, &self.memory, &self.settings);
         self.record(&decision);

@@ -5,8 +5,9 @@
 use crate::log::Pauses;
 use garden_client::etcd::old_store::{Found, OldStore as Store, OldStoreError};
 use garden_config::{EtcdConfig, EtcdSection};
+use proto::core::judge::old_store::has_moved;
 use proto::core::seen::OldStore;
-use proto::dcs::{Key, Keyspace};
+use proto::dcs::{ClusterView, Key, Keyspace};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -18,26 +19,44 @@ const LOOK_EVERY: Duration = Duration::from_secs(2);
 /// The pause between the first two log lines about the same failure; it doubles each time.
 const COMPLAIN_AFTER: Duration = Duration::from_secs(10);
 
-/// Polls etcd's v2 store and sends what it finds to the returned receiver, until the receiver is dropped.
+/// The connection to the task that polls.
+pub(super) struct Poller {
+    found: watch::Receiver<OldStore>,
+    /// Whether the cluster lives in v3; `None` until that store has been read.
+    has_moved: watch::Sender<Option<bool>>,
+}
+
+impl Poller {
+    /// The last result. `view` tells the task which kind of read it needs.
+    pub(super) fn latest(&self, view: Option<&ClusterView>) -> OldStore {
+        let now = view.map(has_moved);
+        self.has_moved
+            .send_if_modified(|known| std::mem::replace(known, now) != now);
+        self.found.borrow().clone()
+    }
+}
+
+/// Polls etcd's v2 store until the result is dropped.
 ///
 /// # Errors
 /// The TLS files that the section names cannot be used.
-pub(super) fn watch(
-    config: &EtcdConfig,
-    keyspace: Keyspace,
-) -> Result<watch::Receiver<OldStore>, OldStoreError> {
+pub(super) fn watch(config: &EtcdConfig, keyspace: Keyspace) -> Result<Poller, OldStoreError> {
+    let (has_moved, mut moved) = watch::channel(None);
     if config.section != EtcdSection::V2 {
-        return Ok(watch::channel(OldStore::Empty).1);
+        let found = watch::channel(OldStore::Empty).1;
+        return Ok(Poller { found, has_moved });
     }
     let store = Store::new(config, keyspace)?;
-    let (seen, receiver) = watch::channel(OldStore::Unread);
+    let (seen, found) = watch::channel(OldStore::Unread);
     tokio::spawn(async move {
         let mut problems = Pauses::default();
-        while !seen.is_closed() {
-            match store.read(LIMIT).await {
-                Ok(found) => {
-                    seen.send_replace(meaning(found));
-                }
+        for turn in (0..).take_while(|_| !seen.is_closed()) {
+            let has_moved = *moved.borrow_and_update();
+            let needs_quorum = has_moved == Some(false) || has_leader(&seen.borrow());
+            match read(&store, needs_quorum, turn).await {
+                // An outdated copy must not permit a bootstrap.
+                Ok(OldStore::Empty) if has_moved.is_none() => {}
+                Ok(found) => drop(seen.send_replace(found)),
                 Err(error) => {
                     let text = format!(
                         "etcd's v2 store cannot be read: {}",
@@ -48,10 +67,27 @@ pub(super) fn watch(
                     }
                 }
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            // A timeout is the usual case.
+            let _ = tokio::time::timeout(LOOK_EVERY, moved.changed()).await;
         }
     });
-    Ok(receiver)
+    Ok(Poller { found, has_moved })
+}
+
+/// Avoids quorum reads unless a Patroni leads, whose own writes are in the raft log anyway. The worst case: a Patroni
+/// that has been started by mistake is noticed one poll later for each etcd server that is cut off or down.
+async fn read(store: &Store, needs_quorum: bool, turn: usize) -> Result<OldStore, OldStoreError> {
+    if !needs_quorum {
+        let found = meaning(store.peek(turn, LIMIT).await?);
+        if !has_leader(&found) {
+            return Ok(found);
+        }
+    }
+    store.read(LIMIT).await.map(meaning)
+}
+
+fn has_leader(found: &OldStore) -> bool {
+    matches!(found, OldStore::Cluster { leader: Some(_) })
 }
 
 fn meaning(found: Found) -> OldStore {

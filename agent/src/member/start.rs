@@ -22,7 +22,6 @@ use garden_client::tls::TlsError;
 use garden_config::{AgentConfig, Loader, LocalConfig};
 use garden_report::rest::Published;
 use proto::core::decision::LeaseGoal;
-use proto::core::seen::OldStore;
 use proto::core::{Memory, Observation};
 use proto::dcs::Keyspace;
 use proto::ids::{MemberName, STRICT_PLACEHOLDER};
@@ -254,7 +253,7 @@ struct Parts {
     etcd: Etcd,
     guardian: GuardianClient,
     peers: Peers,
-    old_store: watch::Receiver<OldStore>,
+    old_store: super::old_store::Poller,
     first: Meaning,
 }
 

@@ -103,9 +103,27 @@ impl OldStore {
     /// # Errors
     /// No endpoint responded, or etcd refused the request, for example because the login failed.
     pub async fn read(&self, limit: Duration) -> Result<Found, OldStoreError> {
+        self.get(true, 0, limit).await
+    }
+
+    /// Reads the copy of one server, which may be outdated; successive values of `turn` begin with successive servers.
+    /// Unlike a quorum read, this does not enter the raft log, where it would make etcd 3.6 panic at its start.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub async fn peek(&self, turn: usize, limit: Duration) -> Result<Found, OldStoreError> {
+        self.get(false, turn, limit).await
+    }
+
+    async fn get(
+        &self,
+        quorum: bool,
+        turn: usize,
+        limit: Duration,
+    ) -> Result<Found, OldStoreError> {
         let directory = escaped(self.keyspace.prefix().trim_end_matches('/'));
-        let path = format!("v2/keys{directory}?recursive=true&quorum=true");
-        let (endpoint, answer) = self.ask(Method::GET, &path, limit).await?;
+        let path = format!("v2/keys{directory}?recursive=true&quorum={quorum}");
+        let (endpoint, answer) = self.ask(Method::GET, &path, turn, limit).await?;
         let document = answer.json().unwrap_or_default();
         match answer.status.as_u16() {
             200 => {
@@ -135,7 +153,7 @@ impl OldStore {
             escaped(&self.keyspace.path(key)),
             escaped(value)
         );
-        let (endpoint, answer) = self.ask(Method::PUT, &path, limit).await?;
+        let (endpoint, answer) = self.ask(Method::PUT, &path, 0, limit).await?;
         if answer.status.is_success() {
             Ok(())
         } else {
@@ -148,10 +166,14 @@ impl OldStore {
         &self,
         method: Method,
         path: &str,
+        turn: usize,
         limit: Duration,
     ) -> Result<(String, HttpResponse), OldStoreError> {
         let mut problem = self.find_servers(false).await;
-        for endpoint in self.servers.configured() {
+        let mut endpoints = self.servers.configured();
+        let first = turn % endpoints.len().max(1);
+        endpoints.rotate_left(first);
+        for endpoint in endpoints {
             let url = format!("{endpoint}/{path}");
             match self.http.request(method.clone(), &url, None, limit).await {
                 Ok(answer) => return Ok((endpoint.to_string(), answer)),

@@ -18,13 +18,17 @@ pub enum Elsewhere {
     },
 }
 
+/// Whether the cluster lives in the v3 store.
+pub fn has_moved(view: &ClusterView) -> bool {
+    view.initialize
+        .as_ref()
+        .is_some_and(|initialize| initialize.system().is_some())
+}
+
 /// Why the v2 store forbids leading; `None` if the cluster has migrated to v3 or never used v2. A migrated cluster has
 /// its system identifier in v3. During the migration, the leader holds the v2 leader key until it has migrated itself.
 pub fn lives_elsewhere(old: &OldStore, view: &ClusterView, me: &MemberName) -> Option<Elsewhere> {
-    let has_moved = view
-        .initialize
-        .as_ref()
-        .is_some_and(|initialize| initialize.system().is_some());
+    let has_moved = has_moved(view);
     match old {
         OldStore::Empty => None,
         OldStore::Unread if has_moved => None,
