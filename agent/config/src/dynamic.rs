@@ -18,6 +18,13 @@ pub struct Problem {
     pub expected: String,
 }
 
+impl Problem {
+    /// Whether a single value stands in the place of a whole section.
+    pub fn replaces_a_section(&self) -> bool {
+        self.expected == crate::forms::Form::Mapping.expected()
+    }
+}
+
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: expected {}", self.key, self.expected)

@@ -62,7 +62,7 @@ pub const KEYS: &[Key] = &[
     key("name", Text, "required", "Name of this member, unique in the cluster.").env("PATRONI_NAME"),
     key("scope", Text, "required", "Name of the cluster.").env("PATRONI_SCOPE"),
     key("namespace", Text, "/service", "Prefix of all keys in etcd.").env("PATRONI_NAMESPACE"),
-    key("site", Text, "", "Location of this member, such as a data centre. `gardenctl list` shows it. A member is cloned from an eligible member in the same site if possible. Among equally fit standbys with the same WAL position, a standby in the leader's site is promoted.").env("PATRONI_SITE"),
+    key("site", Text, "", "Location of this member, such as a data centre. Clones prefer a source in the same site. Among equally fit standbys with the same WAL position, one in the leader's site is promoted.").env("PATRONI_SITE"),
     key("thread_pool_size", Number(5), "5", "Accepted, without effect.").env("PATRONI_THREAD_POOL_SIZE"),
     key("thread_stack_size", Amount, "512kB", "Accepted, without effect.").env("PATRONI_THREAD_STACK_SIZE"),
 
@@ -98,6 +98,8 @@ pub const KEYS: &[Key] = &[
     key("restapi.allowlist_include_members", Flag, "false", "Also allow all members of the cluster.").env("PATRONI_RESTAPI_ALLOWLIST_INCLUDE_MEMBERS"),
     key("restapi.http_extra_headers", Mapping, "", "Headers that are added to every response.").env("PATRONI_RESTAPI_HTTP_EXTRA_HEADERS"),
     key("restapi.https_extra_headers", Mapping, "", "Headers that are added with TLS.").env("PATRONI_RESTAPI_HTTPS_EXTRA_HEADERS"),
+    key("restapi.handshake_timeout", Amount, "", "Ignored. The agent allows 10 s for a TLS handshake."),
+    key("restapi.request_timeout", Amount, "", "Ignored. The agent has its own limits for slow requests."),
     key("restapi.request_queue_size", Number(0), "5", "Listen backlog. The agent uses at least 4096.").env("PATRONI_RESTAPI_REQUEST_QUEUE_SIZE"),
     key("restapi.server_tokens", Text, "original", "Detail in the Server header: original, minimal or productonly.").env("PATRONI_RESTAPI_SERVER_TOKENS"),
     key("restapi.thread_pool_size", Number(5), "5", "Accepted, without effect."),

@@ -11,6 +11,7 @@ use garden_client::http::{
 };
 use garden_client::tls::TlsError;
 use garden_config::CtlConfig;
+use garden_report::rest::MemberReport;
 use garden_report::rest::json::to_text;
 use hyper::{Method, StatusCode};
 use proto::core::seen::{Host, PeerAnswer, PeerStatus, Refusal};
@@ -234,12 +235,31 @@ impl Peers {
         })
     }
 
+    /// Those of these members whose REST API gives no response within `limit`, each with the address and the error.
+    pub async fn unreachable(
+        &self,
+        urls: BTreeMap<MemberName, String>,
+        limit: Duration,
+    ) -> BTreeMap<MemberName, String> {
+        let mut requests = JoinSet::new();
+        for (name, url) in urls {
+            let client = self.client();
+            requests.spawn(async move {
+                let error = client.request(Method::GET, &url, None, limit).await.err()?;
+                Some((
+                    name,
+                    format!("at {url}: {}", garden_guardian::note::chain(&error)),
+                ))
+            });
+        }
+        requests.join_all().await.into_iter().flatten().collect()
+    }
+
     /// The last switchover or failover request that this member has refused, if the member reports one.
     pub async fn refusal(&self, api_url: &str, limit: Duration) -> Option<Refusal> {
         let url = sibling_url(api_url, "garden").ok()?;
         let answer = self.client().request(Method::GET, &url, None, limit).await;
-        let refused = answer.ok()?.json().ok()?.get("refused")?.clone();
-        serde_json::from_value(refused).ok()
+        MemberReport::parse(&answer.ok()?.json().ok()?).refused
     }
 
     /// The journal of the member at this address, as JSON lines; `None` if it gives none within `limit`.

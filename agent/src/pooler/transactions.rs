@@ -1,5 +1,6 @@
 //! Names the transactions that keep a `PAUSE` from completing.
 
+use crate::postgres::lossy::Lossy;
 use crate::postgres::{PgContext, connect};
 use proto::config::Pooler;
 use std::time::Duration;
@@ -44,5 +45,7 @@ async fn describe(ctx: &PgContext, pids: &[i32], age: Duration) -> Option<Vec<St
     let client = connect::superuser(ctx).await.ok()?;
     let seconds = age.as_secs_f64();
     let rows = client.query(OLDEST, &[&pids, &seconds]).await.ok()?;
-    rows.iter().map(|row| row.try_get(0).ok()).collect()
+    rows.iter()
+        .map(|row| Some(row.try_get::<_, Lossy>(0).ok()?.0))
+        .collect()
 }

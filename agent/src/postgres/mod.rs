@@ -26,6 +26,7 @@ pub mod conf;
 pub mod connect;
 pub mod context;
 pub mod jobs;
+pub(crate) mod lossy;
 pub mod observe;
 pub mod pgdata;
 pub mod slots;

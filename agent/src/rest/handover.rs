@@ -103,7 +103,22 @@ async fn carry_out(
         let candidates = request.candidates(view, config)?;
         let cluster = ClusterIdentity::of(&shared.published().settings.scope, Some(view));
         let peers = &shared.state.peers;
-        request.judge(&peers.ask(&cluster, &candidates, CANDIDATE_LIMIT).await)?;
+        if let Err(mut refusal) =
+            request.judge(&peers.ask(&cluster, &candidates, CANDIDATE_LIMIT).await)
+        {
+            for (name, why) in peers.unreachable(candidates, CANDIDATE_LIMIT).await {
+                let text = format!(
+                    "{} cannot reach {name} {why}",
+                    shared.published().settings.me
+                );
+                tracing::warn!("{text}");
+                // Scripts that were written for Patroni compare the whole text, and do not send `wait`.
+                if request.wait {
+                    refusal.text.extend(["; ", &text]);
+                }
+            }
+            return Err(refusal);
+        }
         if let Some(refusal) = request.second_primary(view, config)
             && !leader_responds(shared, &cluster, view).await
         {

@@ -11,6 +11,7 @@ use crate::preflight;
 use axum::extract::State;
 use garden_report::rest::json::to_text;
 use garden_report::rest::preflight::{Problem, Topic};
+use proto::core::seen::RESPONSE_LIMIT;
 use proto::dcs::{ClusterView, MemberEntry};
 use proto::ids::MemberName;
 use serde_json::{Value, json};
@@ -38,11 +39,15 @@ pub(super) async fn logins(State(shared): State<Arc<Shared>>) -> Answer {
             false => None,
         }
     };
-    let (refused, mut problems, poolers, cache) = tokio::join!(
+    let (refused, mut problems, poolers, cache, unreachable) = tokio::join!(
         try_all(postgres, &servers),
         preflight::problems(postgres),
         crate::pooler::findings(postgres),
-        cache
+        cache,
+        shared
+            .state
+            .peers
+            .unreachable(other_agents(&shared, &seen), RESPONSE_LIMIT)
     );
     problems.extend(cache.map(|text| Problem::new(Topic::Other, text)));
     problems.extend(preflight::configuration(shared.state.loader.clone()).await);
@@ -56,8 +61,9 @@ pub(super) async fn logins(State(shared): State<Arc<Shared>>) -> Answer {
         .iter()
         .map(|(name, found)| (name.as_str(), told(found)));
     let refused: BTreeMap<_, _> = refused.collect();
-    let document =
-        to_text(&json!({ "refused": refused, "problems": problems, "poolers": poolers }));
+    let document = to_text(
+        &json!({ "refused": refused, "problems": problems, "poolers": poolers, "unreachable": unreachable }),
+    );
     let at = clock::now();
     *last = Some(Tried {
         document: document.clone(),
@@ -76,6 +82,14 @@ fn servers(view: &ClusterView) -> BTreeMap<MemberName, String> {
         Some((name.clone(), member.record.conn_url.clone()?))
     };
     running.filter_map(url).collect()
+}
+
+fn other_agents(shared: &Shared, view: &ClusterView) -> BTreeMap<MemberName, String> {
+    let me = &shared.published().settings.me;
+    let others = view.members.iter().filter(|(name, _)| *name != me);
+    others
+        .filter_map(|(name, member)| Some((name.clone(), member.record.api_url.clone()?)))
+        .collect()
 }
 
 fn told(refusals: &[Refusal]) -> Value {

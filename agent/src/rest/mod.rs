@@ -35,6 +35,7 @@ mod openapi;
 mod procedure;
 mod profile;
 mod read;
+mod report;
 mod routes;
 mod shared;
 mod sockets;

@@ -5,6 +5,7 @@ use super::answer::Answer;
 use super::routes::{BodyRule, Operation, Operations};
 use axum::extract::Extension;
 use axum::http::StatusCode;
+use garden_report::rest::MemberReport;
 use garden_report::rest::health;
 use garden_report::rest::json::to_text;
 use serde_json::{Map, Value, json};
@@ -65,33 +66,11 @@ fn operation(known: &Operation) -> Value {
     let mut responses = responses(&codes);
     let ok = responses.get_mut("200").and_then(Value::as_object_mut);
     if let Some(ok) = ok.filter(|_| known.segment == "garden") {
-        let content = json!({"application/json": {"schema": garden()}});
+        let content = json!({"application/json": {"schema": MemberReport::schema()}});
         ok.insert("content".into(), content);
     }
     doc.insert("responses".into(), responses);
     Value::Object(doc)
-}
-
-/// The optional fields of `GET /garden` that report the member's health.
-fn garden() -> Value {
-    json!({"type": "object", "properties": {
-        "trouble": {
-            "enum": ["cannot_write", "no_sessions", "disk_full", "disk_nearly_full"],
-            "description": "The worst finding of the checks of disks and postmaster.",
-        },
-        "standby_flush_lsn": {"type": "object", "description": "The WAL position that each connected standby has flushed."}, "commits_without_standby": {
-            "const": true,
-            "description": "Synchronous mode is on, and this primary acknowledges commits without a standby.",
-        },
-        "client_hold": {
-            "type": "object",
-            "description": "The current or last hold of clients in the poolers: the value of the key hold in etcd.",
-        },
-        "longest_stall_ms": {
-            "type": "integer",
-            "description": "The longest stall of this agent or of its lease since the agent started.",
-        },
-    }})
 }
 
 /// The filters of health checks. A value that cannot be read counts as absent.

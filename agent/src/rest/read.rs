@@ -9,8 +9,6 @@ use crate::clock;
 use crate::lease::peers::{
     BY_HAND, EPOCH, ETCD_OUTDATED, ETCD_REACHED, FRESH_POSITION, LEASE_LEFT, POSITION_AGE, READING,
 };
-use crate::postgres::PgContext;
-use crate::postgres::conf::guc;
 use axum::extract::State;
 use axum::http::{HeaderMap, Method};
 use garden_report::metrics as metrics_of;
@@ -18,15 +16,11 @@ use garden_report::rest::cluster::history_document;
 use garden_report::rest::health::{alive, passes_soon, ready, verdict};
 use garden_report::rest::json::to_text;
 use garden_report::rest::records as records_of;
-use garden_report::rest::status::sample;
 use garden_report::rest::{Published, Query, cluster_document, status_document};
 use proto::config::ClusterConfig;
-use proto::core::judge::slots::{SlotInput, owner};
-use proto::core::reason::advice;
-use proto::core::seen::SlotRow;
 use proto::dcs::ConfigRecord;
 use proto::time::MonoTime;
-use serde_json::{Map, Value, json};
+use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -192,80 +186,6 @@ pub(super) async fn metrics(State(shared): State<Arc<Shared>>, Now(published): N
     Answer::plain(metrics_of::page(&published, listed, lost, clock::now()))
 }
 
-/// `GET /garden`: what `gardenctl list` and `explain` show, with the status document, so that one
-/// request is enough.
-pub(super) async fn garden(State(shared): State<Arc<Shared>>, Now(published): Now) -> Answer {
-    Answer::json(200, to_text(&garden_document(&shared, &published).await))
-}
-
-/// The document of `GET /garden`.
-pub(super) async fn garden_document(shared: &Shared, published: &Published) -> Value {
-    let newer_postgres = super::maintenance::newer_postgres(shared, published).await;
-    let now = clock::now();
-    let left = published.leader_until.map(|until| millis(now.until(until)));
-    let (settings, reason) = (&published.settings, &published.reason);
-    let advice = advice(
-        &published.rule,
-        published.cause,
-        &settings.scope,
-        settings.me.as_str(),
-    );
-    let mut refusing = shared.state.etcd.refusing_members();
-    let view = published.view.as_deref().filter(|_| left.is_some());
-    refusing.retain(|name, _| view.is_some_and(|view| view.members.contains_key(name)));
-    let config = shared.config();
-    let doc = json!({
-        "name": published.settings.me,
-        "scope": published.settings.scope,
-        "version": env!("CARGO_PKG_VERSION"),
-        "state": published.state.as_str(),
-        "role": published.role.as_str(),
-        "rule": published.rule,
-        "reason": reason, "rule_seconds": shared.state.journal.age_seconds(),
-        "cause": published.cause,
-        "advice": advice,
-        "lease_remaining_ms": left,
-        "held_back": published.unready,
-        "goal": published.goal,
-        "job": published.job,
-        "preparation": published.preparation.as_ref().map(ToString::to_string),
-        "replay_seconds": published.replay.seconds(),
-        "refused": published.refused,
-        "client_hold": published.last_view.as_ref().and_then(|view| Some(&view.hold.as_ref()?.record)),
-        "refusing_members": Some(refusing).filter(|members| !members.is_empty()),
-        "not_reloaded": *shared.state.not_reloaded.borrow(),
-        "local_settings": Some(&config.overrides.local).filter(|keys| !keys.is_empty()),
-        "overridden": Some(&config.overrides.differing).filter(|keys| !keys.is_empty()),
-        "unread_rules": Some(&config.unread_rules).filter(|keys| !keys.is_empty()),
-        "newer_postgres": newer_postgres,
-        "slots": slots(published), "standby_flush_lsn": garden_report::rest::live::standby_flush_lsn(published),
-        "target_timeline": sample(published).and_then(|sample| sample.target_timeline),
-        "trouble": published.trouble,
-        "commits_wait_seconds": published.unconfirmed.seconds(&published.postgres),
-        "commits_without_standby": published.commits_alone().then_some(true),
-        "longest_stall_ms": Some(millis(published.longest_stall)).filter(|ms| *ms > 0),
-        "cycle_us": published.cycle_micros,
-        "published_age_ms": millis(now.since(published.at)),
-        "view_revision": published.view.as_ref().map(|view| view.revision),
-        "status": status_document(published),
-    });
-    without_nulls([doc, of_driver(&shared.state.postgres)])
-}
-
-/// The fields of `GET /garden` that come from PostgreSQL's driver.
-fn of_driver(postgres: &PgContext) -> Value {
-    json!({
-        "failure": postgres.failure.text(),
-        "archiving": postgres.archiving.trouble(),
-        "archive_gap": postgres.archiving.gap(),
-        "left_out": left_out(postgres),
-        "copied_bytes": postgres.copied.bytes(),
-        // Sent even if empty, because a missing field means an older agent that does not track discarded WAL.
-        "lost": postgres.lost.public(),
-        "progress": postgres.progress.progress(),
-    })
-}
-
 /// `GET /garden/records`: the last known etcd keys, which `gardenctl` shows when etcd does not
 /// respond.
 pub(super) async fn records(State(shared): State<Arc<Shared>>) -> Answer {
@@ -293,47 +213,6 @@ pub(super) async fn journal(
     }
 }
 
-/// PostgreSQL parameters that are configured and not in force.
-fn left_out(postgres: &PgContext) -> Option<Vec<String>> {
-    Some(guc::left_out(postgres)).filter(|names| !names.is_empty())
-}
-
-/// The replication slots of this member, and how much WAL they keep.
-fn slots(published: &Published) -> Option<Vec<Value>> {
-    let sample = sample(published)?;
-    let end = sample.flush_lsn.max(sample.receive_lsn);
-    let settings = &published.settings;
-    let input = published.view.as_deref().map(|view| SlotInput {
-        me: &settings.me,
-        tags: &settings.tags,
-        view,
-        sample,
-        config: &settings.cluster,
-    });
-    let slot = |slot: &SlotRow| {
-        let kept = slot.restart_lsn.some().map(|from| end.bytes_ahead_of(from));
-        json!({
-            "name": slot.name, "active": slot.active, "lost": slot.lost, "kept_bytes": kept,
-            "logical": slot.logical, "failover": slot.failover, "temporary": slot.temporary,
-            "owner": input.map(|input| owner(&input, slot)),
-        })
-    };
-    Some(sample.slots.iter().map(slot).collect())
-}
-
-fn millis(duration: Duration) -> u64 {
+pub(super) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}
-
-/// Joins the fields of these objects.
-fn without_nulls(parts: [Value; 2]) -> Value {
-    let fields = |part| match part {
-        Value::Object(map) => map,
-        _ => Map::new(),
-    };
-    parts
-        .into_iter()
-        .flat_map(fields)
-        .filter(|(_, value)| !value.is_null())
-        .collect()
 }

@@ -4,6 +4,7 @@
 use super::access::{self, Access, Gate};
 use super::answer::{self, Answer};
 use super::extract::{BODY_BYTES_MAX, Parameters};
+use super::report;
 use super::shared::Shared;
 use super::{
     archive, config, handover, heartbeats, jobs, logins, lost, maintenance, openapi, procedure,
@@ -80,7 +81,7 @@ pub(super) fn router(shared: Arc<Shared>) -> Router {
         .on(operation("GET", "config", Open, NoBody, &[200, 502, 503], "The dynamic configuration."), read::config)
         .on(operation("GET", "metrics", Open, NoBody, &[200], "Metrics for Prometheus."), read::metrics)
         .on(operation("GET", "failsafe", Open, NoBody, &[200, 502], "The members that must all agree before a primary continues without etcd."), read::failsafe)
-        .on(operation("GET", "garden", Open, NoBody, &[200], "The last decision of this member, and its reason."), read::garden)
+        .on(operation("GET", "garden", Open, NoBody, &[200], "The last decision of this member, and its reason."), report::garden)
         .on(operation("GET", "garden/ui", Open, NoBody, &[200], "The status page of the cluster, for a browser."), move |state| ui::show(state, cache))
         .on(operation("GET", "garden/records", Open, NoBody, &[200, 503], "The records of the cluster as this member last read them from etcd."), read::records)
         .on(operation("GET", "garden/journal", Open, NoBody, &[200, 400], "The latest decisions as JSON lines, at most `limit` of them."), read::journal)

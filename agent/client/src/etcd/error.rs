@@ -153,12 +153,28 @@ pub fn classify_status(code: i32, message: &str) -> Fault {
              alarm disarm`",
         ));
     }
+    // The first byte of an error page, read as the header of a gRPC message.
+    if message.contains("invalid compression flag") {
+        return Fault::Away(format!(
+            "the server answers in plain HTTP, but this program needs etcd's gRPC interface: name an address of \
+             --listen-client-urls, not of --listen-client-http-urls ({message})"
+        ));
+    }
     Fault::Away(format!("{message} (gRPC {code})"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_error_page_is_taken_for_the_wrong_port() {
+        let fault = classify_status(
+            13,
+            "protocol error: received message with invalid compression flag: 52",
+        );
+        assert!(fault.text().contains("--listen-client-http-urls"));
+    }
 
     #[test]
     fn only_lease_not_found_counts_as_a_lost_lease() {

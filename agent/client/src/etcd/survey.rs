@@ -31,12 +31,14 @@ pub struct EtcdMember {
     pub name: String,
     /// The server's client URLs.
     pub urls: Vec<String>,
+    /// The server receives the data, but does not vote.
+    pub is_learner: bool,
     /// The server's status, or the reason why the status is unknown.
     pub status: Result<EtcdStatus, NoStatus>,
 }
 
 /// The state of a server.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EtcdStatus {
     /// The server's etcd version.
     pub version: String,
@@ -82,25 +84,35 @@ impl EtcdClient {
     pub async fn survey(&self, limit: Duration) -> Result<Vec<EtcdMember>, EtcdError> {
         let endpoints = &self.endpoints;
         let ask = |mut client: Client| async move { client.member_list().await };
-        let members: Vec<(String, Vec<String>)> =
-            match endpoints.repeat(limit, ATTEMPT_LIMIT, ask).await {
-                Ok((response, _)) => response
-                    .members()
-                    .iter()
-                    .map(|member| (member.name().to_owned(), member.client_urls().to_vec()))
-                    .collect(),
-                Err(Fault::Denied(_)) => {
-                    let configured = endpoints.directory.configured().into_iter();
-                    configured
-                        .map(|url| (String::new(), vec![url.to_string()]))
-                        .collect()
-                }
-                Err(fault) => return Err(endpoints.error(limit, fault)),
-            };
+        let members: Vec<_> = match endpoints.repeat(limit, ATTEMPT_LIMIT, ask).await {
+            Ok((response, _)) => response
+                .members()
+                .iter()
+                .map(|member| {
+                    (
+                        member.name().to_owned(),
+                        member.client_urls().to_vec(),
+                        member.is_learner(),
+                    )
+                })
+                .collect(),
+            Err(Fault::Denied(_)) => {
+                let configured = endpoints.directory.configured().into_iter();
+                configured
+                    .map(|url| (String::new(), vec![url.to_string()], false))
+                    .collect()
+            }
+            Err(fault) => return Err(endpoints.error(limit, fault)),
+        };
         let mut found = Vec::new();
-        for (name, urls) in members {
+        for (name, urls, is_learner) in members {
             let status = status(endpoints, &urls).await;
-            found.push(EtcdMember { name, urls, status });
+            found.push(EtcdMember {
+                name,
+                urls,
+                is_learner,
+                status,
+            });
         }
         Ok(found)
     }

@@ -173,6 +173,8 @@ const RESTAPI: &[Field] = &[
     declared("allowlist_include_members"),
     declared("http_extra_headers"),
     declared("https_extra_headers"),
+    declared("handshake_timeout"),
+    declared("request_timeout"),
     may("request_queue_size", Shape::Integer { min: 0, max: 4096 }),
     may(
         "server_tokens",

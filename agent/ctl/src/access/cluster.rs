@@ -6,6 +6,7 @@ use crate::error::{CtlError, CtlResult};
 use garden_client::etcd::EtcdClient;
 use garden_config::dynamic;
 use garden_report::overview::{EtcdState, Facts, Reports};
+use garden_report::rest::MemberReport;
 use garden_report::rest::live::Heard;
 use garden_report::rest::profile::Profile;
 use proto::config::{ClusterConfig, Tags};
@@ -71,6 +72,11 @@ impl Cluster {
             etcd_needs_leader: false,
             etcd,
         }
+    }
+
+    /// The response of a member to `GET /garden`, if there is one.
+    pub fn report(&self, name: &MemberName) -> Option<&MemberReport> {
+        self.words.get(name)?.as_ref().ok()
     }
 
     /// The cluster's state in the form from which [`garden_report::overview`] derives problems and the failover forecast.

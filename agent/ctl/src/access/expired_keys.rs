@@ -10,6 +10,7 @@ use crate::access::requests::ASK_LIMIT;
 use crate::access::session::Session;
 use crate::error::{CtlResult, says};
 use crate::output::console;
+use garden_report::rest::MemberReport;
 use proto::core::judge::protocol;
 use proto::dcs::{ClusterView, LeaderRecord, MemberEntry, MemberRecord, RecordState};
 use proto::ids::{LeaseId, MemberName, Revision};
@@ -93,14 +94,8 @@ fn listed(view: &ClusterView) -> Contacts {
 
 async fn has_lease(session: &Session, scope: &str, name: &MemberName, url: &str) -> bool {
     let contact = Contacts::from([(name.clone(), url.to_owned())]);
-    let mut answers = session
-        .ask_all(scope, &contact, Some("garden"), ASK_LIMIT)
-        .await;
-    let words = answers
-        .remove(name)
-        .and_then(|answer| answer.ok()?.json().ok());
-    let left = words.and_then(|words| words.get("lease_remaining_ms")?.as_u64());
-    left.is_some_and(|ms| ms > 0)
+    let reports = session.reports(scope, &contact, ASK_LIMIT).await;
+    reports.get(name).is_some_and(MemberReport::has_lease)
 }
 
 /// A substitute for an expired member key, from the API URL alone. The member is known to run

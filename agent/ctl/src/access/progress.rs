@@ -1,12 +1,12 @@
 //! The progress line of a long command: the elapsed time, each member's activity, and the size of a clone. It is
 //! written to standard error, and only on a terminal.
 
+use crate::access::requests;
 use crate::access::session::Session;
-use garden_report::overview::progress::Progress as Copying;
+use garden_report::rest::MemberReport;
 use hyper::Method;
 use proto::dcs::MemberRecord;
 use proto::ids::MemberName;
-use serde_json::Value;
 use std::io::{self, IsTerminal, Write};
 use std::pin::pin;
 use std::time::{Duration, Instant};
@@ -98,7 +98,7 @@ impl Progress {
 }
 
 /// Requests `GET /garden` from each member.
-async fn look(session: &Session, members: &[Watched<'_>]) -> Vec<(String, Value)> {
+async fn look(session: &Session, members: &[Watched<'_>]) -> Vec<(String, MemberReport)> {
     let mut states = Vec::new();
     for (name, record) in members {
         let asked = session.request(record, Method::GET, Some("garden"), None, LOOK_LIMIT);
@@ -107,7 +107,7 @@ async fn look(session: &Session, members: &[Watched<'_>]) -> Vec<(String, Value)
             .ok()
             .and_then(Result::ok);
         let document = document
-            .and_then(|answer| answer.json().ok())
+            .and_then(|answer| requests::report(&answer))
             .unwrap_or_default();
         states.push((name.to_string(), document));
     }
@@ -115,19 +115,24 @@ async fn look(session: &Session, members: &[Watched<'_>]) -> Vec<(String, Value)
 }
 
 /// Formats the progress line. A Patroni member reports only its state.
-fn line(what: &str, since: Duration, states: &[(String, Value)]) -> String {
+fn line(what: &str, since: Duration, states: &[(String, MemberReport)]) -> String {
     let mut text = format!("{what} … {} s", since.as_secs());
     for (name, document) in states {
-        if let Some(copying) = Copying::of(document).filter(|copying| copying.failure.is_none()) {
+        if let Some(copying) = document
+            .progress
+            .as_ref()
+            .filter(|copying| copying.failure.is_none())
+        {
             text.push_str(&format!("; {name}: {copying}"));
             continue;
         }
-        let said = ["preparation", "reason", "state"]
+        let texts = [&document.preparation, &document.reason, &document.state];
+        let said = texts
             .into_iter()
-            .find_map(|key| document.get(key));
-        let said = said.and_then(Value::as_str).unwrap_or("no answer");
+            .find_map(Option::as_deref)
+            .unwrap_or("no answer");
         text.push_str(&format!("; {name}: {said}"));
-        if let Some(bytes) = document.get("copied_bytes").and_then(Value::as_u64) {
+        if let Some(bytes) = document.copied_bytes {
             text.push_str(&format!(", {} MB", bytes >> 20));
         }
     }
@@ -150,7 +155,7 @@ mod tests {
         let progress = json!({"kind": "clone", "done_bytes": 120 << 20, "total_bytes": 480 << 20, "seconds_left": 36});
         let states = [(
             "node2".to_owned(),
-            json!({"reason": "x", "progress": progress}),
+            MemberReport::parse(&json!({"reason": "x", "progress": progress})),
         )];
         assert_eq!(
             line("copying", Duration::from_secs(12), &states),
@@ -163,10 +168,15 @@ mod tests {
         let states = [
             (
                 "a".to_owned(),
-                json!({"reason": "reinitialize in progress (basebackup)", "copied_bytes": 5 << 20}),
+                MemberReport::parse(
+                    &json!({"reason": "reinitialize in progress (basebackup)", "copied_bytes": 5 << 20}),
+                ),
             ),
-            ("b".to_owned(), json!({"state": "running"})),
-            ("c".to_owned(), Value::Null),
+            (
+                "b".to_owned(),
+                MemberReport::parse(&json!({"state": "running"})),
+            ),
+            ("c".to_owned(), MemberReport::default()),
         ];
         let text = line(
             "copying",

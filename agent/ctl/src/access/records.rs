@@ -6,8 +6,8 @@ use crate::access::session::Session;
 use crate::error::chain;
 use garden_report::overview::change::{self, Entry};
 use garden_report::overview::receipt::Sources;
+use garden_report::rest::MemberReport;
 use proto::ids::MemberName;
-use serde_json::Value;
 use std::collections::BTreeMap;
 
 /// The responses of the members.
@@ -17,7 +17,7 @@ pub struct Records {
     /// Whether any member has returned its journal.
     pub has_journal: bool,
     /// `GET /garden` of each member that has it.
-    pub documents: BTreeMap<MemberName, Value>,
+    pub documents: BTreeMap<MemberName, MemberReport>,
 }
 
 impl Records {
@@ -28,7 +28,7 @@ impl Records {
         let journal = format!("garden/journal?limit={limit}");
         let (journals, documents) = tokio::join!(
             session.ask_all(scope, &urls, Some(&journal), ASK_LIMIT),
-            session.ask_all(scope, &urls, Some("garden"), ASK_LIMIT)
+            session.reports(scope, &urls, ASK_LIMIT)
         );
         let (mut entries, mut has_journal) = (Vec::new(), false);
         for (name, answer) in journals {
@@ -43,14 +43,10 @@ impl Records {
                 Err(err) => tracing::warn!("the journal of {name} cannot be read: {}", chain(&err)),
             }
         }
-        let documents = documents.into_iter().filter_map(|(name, answer)| {
-            let answer = answer.ok().filter(|answer| answer.status.is_success())?;
-            Some((name, answer.json().ok()?))
-        });
         Self {
             entries,
             has_journal,
-            documents: documents.collect(),
+            documents,
         }
     }
 

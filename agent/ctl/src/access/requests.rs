@@ -10,6 +10,7 @@ use crate::output::console;
 use garden_client::etcd::EtcdClient;
 use garden_client::http::{HttpError, HttpResponse, sibling_url};
 use garden_report::overview::NoReport;
+use garden_report::rest::MemberReport;
 use garden_report::rest::live::{self, Answer};
 use garden_report::rest::profile::Profile;
 use garden_report::rest::records;
@@ -20,7 +21,7 @@ use proto::lease::peer::{self, Identity};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
 /// The response or error of each member.
@@ -60,12 +61,29 @@ impl Session {
         }
         let words = |(name, answer): (MemberName, Result<HttpResponse, HttpError>)| {
             let words = match answer {
-                Ok(response) => Ok(response.json().ok()?),
+                Ok(response) => Ok(report(&response)?),
                 Err(err) => Err(no_report(&err)),
             };
             Some((name, words))
         };
         cluster.words = told.into_iter().filter_map(words).collect();
+    }
+
+    /// The reports of those of these members that respond successfully within `limit`.
+    pub async fn reports(
+        &self,
+        scope: &str,
+        urls: &Contacts,
+        limit: Duration,
+    ) -> BTreeMap<MemberName, MemberReport> {
+        let answers = self.ask_all(scope, urls, Some("garden"), limit).await;
+        let reports = answers.into_iter().filter_map(|(name, answer)| {
+            let response = answer
+                .ok()
+                .filter(|response| response.status.is_success())?;
+            Some((name, report(&response)?))
+        });
+        reports.collect()
     }
 
     /// Requests the values in force from the running agents that have responded to [`Self::refresh`].
@@ -78,13 +96,53 @@ impl Session {
                     .member(name)
                     .is_some_and(|record| record.is_running())
         });
+        cluster.profiles = self.profiles(&cluster.scope, &urls, 0).await;
+    }
+
+    /// As [`Self::add_profiles`], and repeats the request for as long as a member gets to further databases.
+    pub async fn add_complete_profiles(&self, cluster: &mut Cluster) {
+        let began = Instant::now();
+        self.add_profiles(cluster).await;
+        let mut before = usize::MAX;
+        loop {
+            let pending = |name: &MemberName| {
+                cluster
+                    .profiles
+                    .get(name)
+                    .map_or(0, |profile| profile.pending_databases)
+            };
+            let mut urls = cluster.contacts();
+            urls.retain(|name, _| pending(name) > 0);
+            let left = urls.keys().map(pending).sum();
+            if left == 0 || left >= before {
+                return;
+            }
+            before = left;
+            let max_age = began.elapsed() + PROFILE_LIMIT;
+            let further = self
+                .profiles(&cluster.scope, &urls, max_age.as_secs())
+                .await;
+            cluster.profiles.extend(further);
+        }
+    }
+
+    async fn profiles(
+        &self,
+        scope: &str,
+        urls: &Contacts,
+        max_age_seconds: u64,
+    ) -> BTreeMap<MemberName, Profile> {
+        let endpoint = match max_age_seconds {
+            0 => String::from("garden/profile"),
+            seconds => format!("garden/profile?max_age={seconds}"),
+        };
         let answers = self
-            .ask_all(&cluster.scope, &urls, Some("garden/profile"), PROFILE_LIMIT)
+            .ask_all(scope, urls, Some(&endpoint), PROFILE_LIMIT)
             .await;
-        cluster.profiles = answers
+        answers
             .into_iter()
             .filter_map(|(name, answer)| Some((name, Profile::parse(&answer.ok()?.json().ok()?)?)))
-            .collect();
+            .collect()
     }
 
     /// Builds the cluster from the members' responses while etcd is unavailable; `None` if no member responds.
@@ -169,6 +227,11 @@ impl Session {
         }
         answers
     }
+}
+
+/// Reads a response to `GET /garden`; `None` if it is not JSON.
+pub fn report(response: &HttpResponse) -> Option<MemberReport> {
+    Some(MemberReport::parse(&response.json().ok()?))
 }
 
 /// Summarizes a failed request to a member: the error message, and whether TLS caused it.

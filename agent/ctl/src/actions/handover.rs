@@ -406,6 +406,11 @@ fn advice(cluster: &Cluster, request: &OperatorRequest, refusal: &str) -> String
     if refusal.contains("clients cannot be held") {
         return String::from("the leader is unchanged; `gardenctl doctor` checks the poolers");
     }
+    if refusal.contains("cannot reach") {
+        return String::from(
+            "start that agent, or open its REST port to the other members; `gardenctl doctor` tries all pairs",
+        );
+    }
     if refusal.contains("was cancelled") {
         return String::from("the leader is unchanged");
     }

@@ -309,11 +309,8 @@ pub async fn flush(session: &Session, args: Flush) -> CtlResult<()> {
             let chosen = choose(&cluster, named, args.role, force, Purpose::Flush)?;
             confirmed(&chosen, force, Purpose::Flush)?;
             for (name, record) in chosen {
-                let report = cluster
-                    .words
-                    .get(name)
-                    .and_then(|report| report.as_ref().ok());
-                let prepares = report.is_some_and(|report| report.get("preparation").is_some());
+                let report = cluster.report(name);
+                let prepares = report.is_some_and(|report| report.preparation.is_some());
                 if prepares || record.scheduled_restart.is_some() {
                     flush_one(session, (name, record), Quiet::Never).await?;
                 } else {
@@ -339,7 +336,7 @@ async fn accept_gap(session: &Session, args: &Flush) -> CtlResult<()> {
     let reports_gap = |(name, _): &Chosen<'_>| {
         facts
             .report(name)
-            .is_some_and(|report| report.get("archive_gap").is_some())
+            .is_some_and(|report| report.archive_gap.is_some())
     };
     let members: Vec<_> = cluster.members().filter(reports_gap).collect();
     if members.is_empty() {

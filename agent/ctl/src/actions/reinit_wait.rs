@@ -1,15 +1,15 @@
 //! `reinit --wait`: waits for the clones, and reports their progress and their failures.
 
 use crate::access::progress::Progress;
+use crate::access::requests;
 use crate::access::session::Session;
 use crate::actions::select::Chosen;
 use crate::error::{CtlResult, says};
 use crate::output::console;
 use crate::say;
-use garden_report::overview::progress::Progress as Copying;
+use garden_report::rest::MemberReport;
 use hyper::Method;
 use proto::dcs::PgState;
-use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ pub async fn wait_for_copies(session: &Session, mut waiting: Vec<Chosen<'_>>) ->
             let answer = session
                 .demand(name, record, Method::GET, "garden", None)
                 .await?;
-            let document: Value = answer.json().unwrap_or_default();
+            let document = requests::report(&answer).unwrap_or_default();
             let copy = copy_of(&document);
             if let Some(failure) =
                 failed_attempt(&document).filter(|_| !matches!(copy, Copy::Done | Copy::Failed(_)))
@@ -46,8 +46,10 @@ pub async fn wait_for_copies(session: &Session, mut waiting: Vec<Chosen<'_>>) ->
             {
                 console::note(&format!("{name}: {failure}"));
             }
-            if let Some(copying) =
-                Copying::of(&document).filter(|copying| copying.failure.is_none())
+            if let Some(copying) = document
+                .progress
+                .as_ref()
+                .filter(|copying| copying.failure.is_none())
                 && !progress.is_shown()
                 && round % PRINT_EVERY == 0
             {
@@ -88,24 +90,26 @@ enum Copy {
 }
 
 /// Why the last attempt has failed, even if the next attempt has already begun.
-fn failed_attempt(document: &Value) -> Option<String> {
-    let copying = Copying::of(document)?;
+fn failed_attempt(document: &MemberReport) -> Option<String> {
+    let copying = document.progress.as_ref()?;
     match copying.failure {
         Some(_) => Some(copying.to_string()),
         None => Some(format!(
             "trying again; before that, {}",
-            document.get("failure")?.as_str()?
+            document.failure.as_deref()?
         )),
     }
 }
 
-fn copy_of(document: &Value) -> Copy {
-    let text = |key: &str| document.get(key).and_then(Value::as_str);
-    let state = text("state").unwrap_or("unknown");
-    if text("job").is_some() || state == PgState::CreatingReplica.as_str() {
+fn copy_of(document: &MemberReport) -> Copy {
+    let state = document.state.as_deref().unwrap_or("unknown");
+    if document.job.as_deref().is_some() || state == PgState::CreatingReplica.as_str() {
         Copy::Busy
     } else if state == PgState::Running.as_str() {
-        let failed = Copying::of(document).filter(|copying| copying.failure.is_some());
+        let failed = document
+            .progress
+            .as_ref()
+            .filter(|copying| copying.failure.is_some());
         failed.map_or(Copy::Done, |failed| Copy::Failed(failed.to_string()))
     } else {
         Copy::Idle(format!("its PostgreSQL is {state}"))
@@ -122,19 +126,19 @@ mod tests {
         let failed = json!({"kind": "clone", "done_bytes": 0, "failure": "refused"});
         let document = json!({"state": "running", "progress": failed});
         assert_eq!(
-            copy_of(&document),
+            copy_of(&MemberReport::parse(&document)),
             Copy::Failed("clone failed: refused".into())
         );
         let again = json!({"progress": {"kind": "clone", "done_bytes": 0}, "failure": "reinitialize failed: refused"});
         assert_eq!(
-            failed_attempt(&again).as_deref(),
+            failed_attempt(&MemberReport::parse(&again)).as_deref(),
             Some("trying again; before that, reinitialize failed: refused")
         );
     }
 
     #[test]
     fn a_clone_is_complete_when_postgres_runs_and_the_agent_is_idle() {
-        let copy = |document: Value| copy_of(&document);
+        let copy = |document| copy_of(&MemberReport::parse(&document));
         let old = json!({"state": "running", "job": "reinitialize"});
         assert_eq!(copy(old), Copy::Busy, "with the old data");
         assert_eq!(copy(json!({"state": "creating replica"})), Copy::Busy);

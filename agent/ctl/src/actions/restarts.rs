@@ -2,12 +2,14 @@
 
 use crate::access::cluster::Cluster;
 use crate::access::patience::Patience;
+use crate::access::requests;
 use crate::access::session::{QUESTION_LIMIT, Session};
 use crate::actions::select::Chosen;
 use crate::error::{CtlResult, says};
 use crate::roll::survey;
 use crate::say;
 use garden_client::http::HttpResponse;
+use garden_report::rest::MemberReport;
 use hyper::Method;
 use proto::dcs::MemberRecord;
 use proto::ids::MemberName;
@@ -63,7 +65,7 @@ pub async fn stop(
     };
     let failure = document
         .as_ref()
-        .and_then(|document| document.get("failure")?.as_str());
+        .and_then(|document| document.failure.as_deref());
     let why = failure.map(|why| format!(" ({why})")).unwrap_or_default();
     let left = match left {
         [] => String::new(),
@@ -127,7 +129,7 @@ async fn streams(session: &Session, record: &MemberRecord) -> Result<(), Option<
         .map(Lsn))
 }
 
-async fn last_decision(session: &Session, record: &MemberRecord) -> Option<Value> {
+async fn last_decision(session: &Session, record: &MemberRecord) -> Option<MemberReport> {
     let request = session.request(record, Method::GET, Some("garden"), None, QUESTION_LIMIT);
-    request.await.ok()?.json().ok()
+    requests::report(&request.await.ok()?)
 }

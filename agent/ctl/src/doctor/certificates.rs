@@ -1,6 +1,7 @@
 //! Checks the expiry of the server certificates of the members and of etcd, and of the configured certificate files.
 
 use super::Patient;
+use super::evidence::Evidence;
 use super::notes::Notes;
 use garden_client::dns;
 use garden_client::tls::{ClientTls, Trust, client_config, validity};
@@ -30,10 +31,15 @@ pub struct Certificate {
 /// Reports certificates that have expired or expire soon. A missing certificate is reported by the code that needs it.
 pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
     let now = u64::try_from(jiff::Timestamp::now().as_second()).unwrap_or(0);
-    report(&patient.certificates, now, notes);
+    report(
+        &patient.certificates,
+        now,
+        patient.profiles().evidence,
+        notes,
+    );
 }
 
-fn report(certificates: &[Certificate], now: u64, notes: &mut Notes) {
+fn report(certificates: &[Certificate], now: u64, evidence: Evidence, notes: &mut Notes) {
     const CHECK: &str = "certificates";
     for Certificate { of, until } in certificates {
         let days = until.saturating_sub(now) / (24 * 3600);
@@ -53,8 +59,9 @@ fn report(certificates: &[Certificate], now: u64, notes: &mut Notes) {
             );
         }
     }
-    notes.else_ok(
+    notes.else_pass(
         CHECK,
+        evidence,
         match certificates.len() {
             0 => String::from("no certificate is in use"),
             count => format!("all {count} are valid for another {DAYS_BEFORE} days"),
@@ -150,7 +157,12 @@ mod tests {
                 until,
             };
             let mut notes = Notes::default();
-            report(&[certificate], 100 * day, &mut notes);
+            report(
+                &[certificate],
+                100 * day,
+                Evidence::first_hand(),
+                &mut notes,
+            );
             notes.levels()
         };
         assert_eq!(levels(99 * day), [Level::Fail]);

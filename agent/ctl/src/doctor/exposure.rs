@@ -1,13 +1,12 @@
 //! Security checks: etcd without authentication, access rules that are not in force, and publicly readable passwords.
 
-use super::notes::Notes;
-use super::{Agent, Level, Patient};
+use super::Patient;
+use super::notes::{Concern, Notes};
 use crate::access::cluster::Cluster;
 use garden_client::etcd::{EtcdClient, EtcdMember};
 use garden_config::{ControlConfig, EtcdConfig};
 use hyper::Uri;
 use proto::dcs::Keyspace;
-use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -73,9 +72,9 @@ pub fn etcd(patient: &Patient<'_>, notes: &mut Notes) {
             patient.open_etcd.join(", ")
         );
         notes.add(CHECK, patient.exposure(), text);
-    } else if patient.cluster.etcd_away.is_none() {
+    } else {
         let text = "no address other than loopback could be read without credentials";
-        notes.add(CHECK, Level::Ok, text);
+        notes.pass(CHECK, patient.keys(), text);
     }
 }
 
@@ -84,19 +83,16 @@ pub fn etcd(patient: &Patient<'_>, notes: &mut Notes) {
 pub fn overrides(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "overridden settings";
     let mut found: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for (name, agent) in &patient.agents {
-        let Agent::Answers(documents) = agent else {
-            continue;
-        };
-        let keys = documents.garden.get("overridden").and_then(Value::as_array);
-        for key in keys.into_iter().flatten().filter_map(Value::as_str) {
+    let reports = patient.reports();
+    for (name, report) in reports.members {
+        for key in report.overridden.iter().flatten() {
             found.entry(key).or_default().push(name.as_str());
         }
     }
     for (key, members) in found {
         let (level, advice) = match controls_access(key) {
             true => (patient.exposure(), "Remove"),
-            false => (Level::Warn, "Unless that is intended, remove"),
+            false => (Concern::Warn, "Unless that is intended, remove"),
         };
         let text = format!(
             "{key} of the dynamic configuration is not in force on {}, whose own file has another value. {advice} the key \
@@ -106,23 +102,18 @@ pub fn overrides(patient: &Patient<'_>, notes: &mut Notes) {
         );
         notes.add(CHECK, level, text);
     }
-    notes.else_ok(
+    notes.else_pass(
         CHECK,
+        reports.evidence,
         "no member reports that its file overrides a shared setting",
     );
 }
 
 /// Reports access rules (`pg_hba`, `pg_ident`, `allowlist`) that a member ignores because they are invalid.
 pub fn unread_rules(patient: &Patient<'_>, notes: &mut Notes) {
-    for (name, agent) in &patient.agents {
-        let Agent::Answers(documents) = agent else {
-            continue;
-        };
-        let keys = documents
-            .garden
-            .get("unread_rules")
-            .and_then(Value::as_array);
-        for key in keys.into_iter().flatten().filter_map(Value::as_str) {
+    let reports = patient.reports();
+    for (name, report) in reports.members {
+        for key in report.unread_rules.iter().flatten() {
             let text = format!(
                 "{key} is not in force on {name}, because it is not a list with one entry in each item. Check that the \
                  entries are complete, write them as a list, and run `gardenctl reload {}`",

@@ -1,7 +1,7 @@
 //! Whether the members can log in to each other, as they have to after a failover.
 
-use super::notes::Notes;
-use super::{Agent, Level, Patient};
+use super::Patient;
+use super::notes::{Concern, Notes};
 use garden_report::rest::preflight::Topic;
 use proto::core::reason::Cause;
 use serde_json::Value;
@@ -17,13 +17,11 @@ type Pairs<'p> = BTreeSet<(&'p str, &'p str)>;
 
 /// Reports the test logins of the members that have failed.
 pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
-    let tried = patient
-        .agents
+    let trials = patient.trials();
+    let tried = trials
+        .members
         .iter()
-        .filter_map(|(from, agent)| match agent {
-            Agent::Answers(documents) => Some((from.as_str(), documents.logins.as_object()?)),
-            Agent::Silent(..) => None,
-        });
+        .filter_map(|(from, documents)| Some((from.as_str(), documents.logins.as_object()?)));
     let mut found: BTreeMap<Problem<'_>, Pairs<'_>> = BTreeMap::new();
 
     for (from, refused) in tried {
@@ -58,8 +56,8 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
     for (problem, pairs) in found {
         // An agent that cannot log in to its own PostgreSQL can neither monitor nor promote it.
         let level = match pairs.iter().any(|(from, to)| from == to) {
-            true => Level::Fail,
-            false => Level::Warn,
+            true => Concern::Fail,
+            false => Concern::Warn,
         };
         notes.add(
             CHECK,
@@ -68,28 +66,25 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
         );
     }
     refused_leader(patient, notes);
-    notes.else_ok(CHECK, "the members can log in to each other");
+    unreachable(patient, notes);
+    notes.else_pass(
+        CHECK,
+        trials.evidence,
+        "the members can log in to each other",
+    );
 }
 
 fn lacks_rewind_user(patient: &Patient<'_>) -> bool {
-    patient.agents.values().any(|agent| match agent {
-        Agent::Answers(documents) => {
-            let mut problems = documents.problems.iter().flatten();
-            problems.any(|problem| problem.topic == Topic::RewindUser)
-        }
-        Agent::Silent(..) => false,
-    })
+    let trials = patient.trials().members.into_values();
+    trials
+        .flat_map(|documents| documents.problems.iter().flatten())
+        .any(|problem| problem.topic == Topic::RewindUser)
 }
 
 /// Reports the members whose REST API rejects the leader's requests.
 fn refused_leader(patient: &Patient<'_>, notes: &mut Notes) {
-    for (leader, agent) in &patient.agents {
-        let Agent::Answers(documents) = agent else {
-            continue;
-        };
-        let refusing = documents.garden.get("refusing_members");
-        for (member, why) in refusing.and_then(Value::as_object).into_iter().flatten() {
-            let why = why.as_str().unwrap_or_default();
+    for (leader, report) in patient.reports().members {
+        for (member, why) in report.refusing_members.iter().flatten() {
             notes.warn(
                 CHECK,
                 format!(
@@ -98,6 +93,22 @@ fn refused_leader(patient: &Patient<'_>, notes: &mut Notes) {
                      certificates of {member} and the section ctl of {leader}, then run `systemctl reload garden-agent` there"
                 ),
             );
+        }
+    }
+}
+
+/// Reports the agents that respond to this program, but not to another member.
+fn unreachable(patient: &Patient<'_>, notes: &mut Notes) {
+    let responding = patient.statuses().members;
+    for (from, documents) in &responding {
+        for (to, why) in &documents.unreachable {
+            if responding.contains_key(to) {
+                let text = format!(
+                    "{from} cannot reach the agent of {to} {why}. Switchovers, elections and failsafe_mode need that: \
+                     open the port between all members, or correct restapi.connect_address"
+                );
+                notes.warn(CHECK, text);
+            }
         }
     }
 }

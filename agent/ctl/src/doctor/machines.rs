@@ -1,15 +1,15 @@
 //! Checks of the members' machines: failing disks, unresponsive postmasters, and stalls that are almost long enough to
 //! cause a failover (`garden.patience`).
 
+use super::Patient;
 use super::notes::Notes;
-use super::{Agent, Patient};
 use garden_report::overview::{Severity, problems};
 use std::time::Duration;
 
 /// Reports members whose disks cannot be written, or whose postmaster does not accept connections.
 pub fn health(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "machines";
-    let facts = patient.cluster.facts();
+    let facts = patient.facts();
     for (name, record) in facts.members() {
         let Some(problem) = problems::machine(&facts, name, record) else {
             continue;
@@ -19,8 +19,9 @@ pub fn health(patient: &Patient<'_>, notes: &mut Notes) {
             Severity::Warning | Severity::Ok => notes.warn(CHECK, format!("{name}: {problem}")),
         }
     }
-    notes.else_ok(
+    notes.else_pass(
         CHECK,
+        patient.reports().evidence,
         "no member reports a problem with its disks or its postmaster",
     );
 }
@@ -30,15 +31,11 @@ pub fn health(patient: &Patient<'_>, notes: &mut Notes) {
 pub fn stalls(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "patience";
     let (scope, native) = (&patient.cluster.scope, &patient.cluster.config.native);
-    let stalls = patient
-        .agents
+    let reports = patient.reports();
+    let stalls = reports
+        .members
         .iter()
-        .filter_map(|(name, agent)| match agent {
-            Agent::Answers(documents) => {
-                Some((documents.garden.get("longest_stall_ms")?.as_u64()?, name))
-            }
-            Agent::Silent(..) => None,
-        });
+        .filter_map(|(name, report)| Some((report.longest_stall_ms?, name)));
     let advice = |(ms, name)| Some((ms, name, recommended(ms, native.patience.0)?));
     if let Some((ms, name, seconds)) = stalls.max().and_then(advice).filter(|_| native.adaptive) {
         let (stalled, patience) = (ms as f64 / 1e3, native.patience);
@@ -67,7 +64,11 @@ pub fn stalls(patient: &Patient<'_>, notes: &mut Notes) {
             ),
         );
     }
-    notes.else_ok(CHECK, "no stall so far requires a higher garden.patience");
+    notes.else_pass(
+        CHECK,
+        reports.evidence,
+        "no stall so far requires a higher garden.patience",
+    );
 }
 
 /// The recommended `garden.patience` (the stall tolerated without a failover) in seconds: 1.5 times

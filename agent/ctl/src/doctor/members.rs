@@ -1,28 +1,30 @@
 //! Checks of the members: the leader, the agents, the PostgreSQL servers and pending restarts.
 
-use super::notes::Notes;
+use super::evidence::Evidence;
+use super::notes::{Concern, Notes};
 use super::{Agent, Finding, Level, Patient};
 use crate::access::order::{self, First};
 use garden_report::overview::{Forecast, Loss, forecast, problems, verdict};
+use garden_report::rest::MemberReport;
 use garden_report::rest::cluster::is_promoting;
 use garden_report::rest::live::SILENT;
 use proto::config::Tags;
-use proto::core::reason::Cause;
 use proto::dcs::{MemberRecord, RecordEntry, RecordState};
 use proto::ids::{Epoch, MemberName};
 use serde_json::Value;
-use std::collections::BTreeMap;
 
-/// The largest clock difference, in seconds, that is not reported. A larger difference confuses
-/// operators and scheduled actions, but does not affect leases. The HTTP `Date` header has a
-/// resolution of one second.
-const CLOCK_SECONDS_MAX: i64 = 2;
+fn of_leader(patient: &Patient<'_>) -> Evidence {
+    patient
+        .statuses()
+        .evidence
+        .only(|name| patient.cluster.leader() == Some(name))
+}
 
 /// Checks that the cluster has exactly one leader.
 pub fn leader(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "leader";
     let cluster = patient.cluster;
-    let facts = cluster.facts();
+    let facts = patient.facts();
     let recovers = |record| cluster.config.standby_cluster.is_none() && is_promoting(record);
     match (cluster.leader(), cluster.leader_member()) {
         (Some(_), Some((name, record))) if recovers(record) => notes.fail(
@@ -33,7 +35,7 @@ pub fn leader(patient: &Patient<'_>, notes: &mut Notes) {
             ),
         ),
         (Some(_), Some((name, record))) if record.is_running() => {
-            notes.add(CHECK, Level::Ok, format!("{name} leads and its PostgreSQL runs"));
+            notes.pass(CHECK, of_leader(patient), format!("{name} leads and its PostgreSQL runs"));
         }
         (Some(_), Some((name, record))) => {
             let what = forecast::not_running(record);
@@ -70,17 +72,13 @@ pub fn lease(patient: &Patient<'_>, notes: &mut Notes) {
     let able = |record: &MemberRecord| record.capabilities.is_some_and(|c| c.record);
     let patroni = cluster.members().any(|(_, record)| !able(record));
     match (&cluster.view.record, patient.record_renewed) {
-        (Some(entry), Some(true)) => notes.add(
-            CHECK,
-            Level::Ok,
+        (Some(entry), Some(true)) => notes.pass(CHECK, of_leader(patient),
             format!("{} renews the lease record", entry.record.owner),
         ),
-        (Some(entry), Some(false)) if extends(patient, entry) => notes.add(
-            CHECK,
-            Level::Ok,
+        (Some(entry), Some(false)) if extends(patient, entry) => notes.pass(CHECK, of_leader(patient),
             format!("{} extends its lease", entry.record.owner),
         ),
-        (Some(entry), Some(false)) if is_unknown(patient, entry) => {}
+        (Some(entry), Some(false)) if is_unknown(patient, entry) => notes.add(CHECK, Concern::Unchecked, "not checked, because the leader does not respond"),
         (Some(entry), Some(false)) => notes.fail(
             CHECK,
             format!(
@@ -88,9 +86,7 @@ pub fn lease(patient: &Patient<'_>, notes: &mut Notes) {
                 entry.record.owner
             ),
         ),
-        _ if patroni || !cluster.config.native.record_lease => notes.add(
-            CHECK,
-            Level::Ok,
+        _ if patroni || !cluster.config.native.record_lease => notes.pass(CHECK, patient.keys(),
             format!("the leader key has a lease of {ttl} s, as with Patroni"),
         ),
         _ if cluster.leader().is_none() || cluster.etcd_away.is_some() => {}
@@ -127,11 +123,10 @@ pub fn lease(patient: &Patient<'_>, notes: &mut Notes) {
 
 /// Whether the leader reports a valid lease that it extends without rewriting `/record` in etcd.
 fn extends(patient: &Patient<'_>, entry: &RecordEntry) -> bool {
-    let Some(Agent::Answers(documents)) = patient.agents.get(&entry.record.owner) else {
-        return false;
-    };
-    let left = documents.garden.get("lease_remaining_ms");
-    entry.record.challenge_ms.is_some() && left.and_then(Value::as_u64).is_some_and(|ms| ms > 0)
+    entry.record.challenge_ms.is_some()
+        && patient
+            .report(&entry.record.owner)
+            .is_some_and(MemberReport::has_lease)
 }
 
 /// Whether the state of the leader's lease is unknown. That is the case if the leader does not
@@ -140,87 +135,6 @@ fn extends(patient: &Patient<'_>, entry: &RecordEntry) -> bool {
 fn is_unknown(patient: &Patient<'_>, entry: &RecordEntry) -> bool {
     let owner = patient.agents.get(&entry.record.owner);
     entry.record.challenge_ms.is_some() && matches!(owner, Some(Agent::Silent(..)))
-}
-
-/// Checks that the agents respond, and that their clocks and versions match.
-pub fn agents(patient: &Patient<'_>, notes: &mut Notes) {
-    const CHECK: &str = "agents";
-    let mut versions: BTreeMap<String, Vec<&str>> = BTreeMap::new();
-    for (name, agent) in &patient.agents {
-        let documents = match agent {
-            Agent::Silent(why, cause) => {
-                // A certificate error proves that the agent is running.
-                let what = if *cause == Some(Cause::Certificate) {
-                    "renew the certificate, or correct its restapi.cafile or section ctl of the configuration"
-                } else {
-                    "start it, or see its log"
-                };
-                notes.fail(
-                    CHECK,
-                    format!("the agent of {name} does not answer ({why}): {what}"),
-                );
-                continue;
-            }
-            Agent::Answers(documents) => documents,
-        };
-        let ahead = documents.clock_ahead.unwrap_or(0);
-        if ahead.abs() > CLOCK_SECONDS_MAX {
-            let how = if ahead > 0 { "ahead of" } else { "behind" };
-            notes.warn(
-                CHECK,
-                format!(
-                    "the clock of {name} is {} s {how} the local clock: check its time service",
-                    ahead.abs()
-                ),
-            );
-        }
-        if documents.status.get("guardian_unfit") == Some(&Value::Bool(true)) {
-            let fact = "has failed the self-test, so that member cannot take over";
-            notes.fail(CHECK, format!("the guardian of {name} {fact}: see its log"));
-        } else if documents.status.get("watchdog_failed") == Some(&Value::Bool(true)) {
-            notes.fail(
-                CHECK,
-                format!("{name} requires a watchdog and has none, so it cannot lead: see watchdog.device"),
-            );
-        }
-        let scope = &patient.cluster.scope;
-        if let Some(trouble) = problems::not_reloaded(scope, name, &documents.garden) {
-            notes.warn(CHECK, format!("{name}: {trouble}"));
-        }
-        let version = version(&documents.garden, &documents.status);
-        versions.entry(version).or_default().push(name.as_str());
-    }
-    if versions.len() > 1 {
-        let each =
-            |(version, names): (&String, &Vec<&str>)| format!("{version} on {}", names.join(", "));
-        let list: Vec<String> = versions.iter().map(each).collect();
-        notes.add(
-            CHECK,
-            Level::Ok,
-            format!("different versions: {}", list.join("; ")),
-        );
-    }
-    if patient.agents.is_empty() {
-        notes.fail(
-            CHECK,
-            "the cluster has no members: check its name, and start the agents",
-        );
-    }
-    notes.else_ok(
-        CHECK,
-        format!("all {} agents respond", patient.agents.len()),
-    );
-}
-
-fn version(garden: &Value, status: &Value) -> String {
-    let text = |value: &Value| value.as_str().map(str::to_owned);
-    let own = garden.get("version").and_then(text);
-    let patroni = status.pointer("/patroni/version").and_then(text);
-    match (own, patroni) {
-        (Some(own), _) => format!("garden-agent {own}"),
-        (None, Some(patroni)) => format!("Patroni {patroni}"),
-        (None, None) => String::from("an unknown agent"),
-    }
 }
 
 /// Checks that PostgreSQL is running on the standbys.
@@ -236,7 +150,7 @@ pub fn servers(patient: &Patient<'_>, notes: &mut Notes) {
             continue;
         }
         if !record.is_running() {
-            let failure = || patient.says(name.as_str(), "failure").map(str::to_owned);
+            let failure = || patient.report(name)?.failure.clone();
             let why = patient.trouble(name).or_else(failure);
             let why = why.unwrap_or_else(|| format!("`gardenctl explain {name}` says why"));
             notes.warn(
@@ -258,8 +172,9 @@ pub fn servers(patient: &Patient<'_>, notes: &mut Notes) {
     for problem in problems::missing_members(&cluster.facts()) {
         notes.warn(CHECK, problem.text);
     }
-    notes.else_ok(
+    notes.else_pass(
         CHECK,
+        patient.statuses().evidence,
         "all standbys are running on the timeline of the leader",
     );
 }
@@ -269,19 +184,25 @@ pub fn servers(patient: &Patient<'_>, notes: &mut Notes) {
 pub fn candidates(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "failover";
     let cluster = patient.cluster;
-    let facts = cluster.facts();
+    let facts = patient.facts();
     let able = forecast::candidates(&facts);
     let able: Vec<&str> = able.iter().map(|name| name.as_str()).collect();
     let forecast = Forecast::of(&facts);
     if !able.is_empty() {
-        let (level, but) = reservation(&forecast);
-        let text = format!("{} could take over{but}", able.join(", "));
-        return notes.add(CHECK, level, text);
+        let text = format!("{} could take over", able.join(", "));
+        let of_able = patient
+            .statuses()
+            .evidence
+            .only(|name| able.contains(&name.as_str()));
+        return match reservation(&forecast) {
+            Some((concern, but)) => notes.add(CHECK, concern, text + &but),
+            None => notes.pass(CHECK, of_able.and(of_leader(patient)), text),
+        };
     }
     if cluster.standbys().next().is_none() {
-        return notes.add(
+        return notes.pass(
             CHECK,
-            Level::Ok,
+            patient.statuses().evidence,
             "there is no other member that could take over",
         );
     }
@@ -301,23 +222,23 @@ pub fn candidates(patient: &Patient<'_>, notes: &mut Notes) {
 
 /// The severity and the suffix of the finding "standbys could take over". The suffix (", but …") is
 /// added if something may prevent the failover, or if the failover would lose a whole timeline.
-fn reservation(forecast: &Forecast) -> (Level, String) {
-    match forecast {
+fn reservation(forecast: &Forecast) -> Option<(Concern, String)> {
+    Some(match forecast {
         Forecast::Ready {
             loss: Loss::Timeline(timeline),
             ..
         } => (
-            Level::Warn,
+            Concern::Warn,
             format!(", but without the commits of timeline {timeline}"),
         ),
-        Forecast::Ready { .. } => (Level::Ok, String::new()),
+        Forecast::Ready { .. } => return None,
         // Only a warning here: the checks of etcd and of the leader report whether the obstacle is urgent.
-        Forecast::None(blocker) => (Level::Warn, format!(", but {blocker}")),
+        Forecast::None(blocker) => (Concern::Warn, format!(", but {blocker}")),
         Forecast::Unknown => (
-            Level::Unchecked,
+            Concern::Unchecked,
             String::from(", but it is not known whether the election succeeds"),
         ),
-    }
+    })
 }
 
 /// The part of the advice for pending restarts that follows the command.
@@ -326,7 +247,10 @@ const ROLLS: &str = "restarts them one after the other";
 /// Adds the failures of the check `next start` (PostgreSQL would not start again). If there are
 /// any, removes the advice to run `gardenctl roll`, which would refuse to run.
 pub fn add_start_failures(findings: &mut Vec<Finding>, failures: Vec<Finding>) {
-    if !failures.is_empty() {
+    if failures
+        .iter()
+        .any(|finding| finding.level > Level::Unchecked)
+    {
         findings.retain(|finding| !finding.text.contains(ROLLS));
     }
     findings.extend(failures);
@@ -367,7 +291,11 @@ pub fn restarts(patient: &Patient<'_>, notes: &mut Notes) {
         };
         notes.warn(CHECK, format!("`gardenctl roll {scope}` {ROLLS}{order}"));
     }
-    notes.else_ok(CHECK, "no member needs a restart");
+    notes.else_pass(
+        CHECK,
+        patient.statuses().evidence,
+        "no member needs a restart",
+    );
 }
 
 /// Reports scheduled restarts, and scheduled or running switchovers.
@@ -377,18 +305,18 @@ pub fn schedules(patient: &Patient<'_>, notes: &mut Notes) {
         let scheduled = record.scheduled_restart.as_ref();
         let at = scheduled.and_then(|s| s.get("schedule")?.as_str());
         if let Some(at) = at {
-            notes.add(
+            notes.pass(
                 CHECK,
-                Level::Ok,
+                patient.statuses().evidence.only(|other| other == name),
                 format!("a restart of {name} is scheduled at {at}"),
             );
         }
     }
     if let Some(request) = &patient.cluster.view.failover {
         match &request.scheduled_at {
-            Some(at) => notes.add(
+            Some(at) => notes.pass(
                 CHECK,
-                Level::Ok,
+                patient.keys(),
                 format!("a switchover begins at {}", at.text),
             ),
             None => notes.warn(
@@ -397,7 +325,11 @@ pub fn schedules(patient: &Patient<'_>, notes: &mut Notes) {
             ),
         }
     }
-    notes.else_ok(CHECK, "no restart or switchover is scheduled");
+    notes.else_pass(
+        CHECK,
+        patient.keys().and(patient.statuses().evidence),
+        "no restart or switchover is scheduled",
+    );
 }
 
 #[cfg(test)]
@@ -413,10 +345,10 @@ mod tests {
             seconds: 4,
             loss,
         };
-        assert_eq!(reservation(&ready(Loss::LastCommits)).0, Level::Ok);
+        assert_eq!(reservation(&ready(Loss::LastCommits)), None);
         assert_eq!(
-            reservation(&ready(Loss::Timeline(Timeline(6)))).0,
-            Level::Warn
+            reservation(&ready(Loss::Timeline(Timeline(6)))).unwrap().0,
+            Concern::Warn
         );
     }
 
@@ -441,10 +373,10 @@ mod tests {
 
     #[test]
     fn a_blocked_failover_is_a_warning_even_with_eligible_standbys() {
-        let (level, clause) = reservation(&Forecast::None(Blocker::EtcdFull));
+        let (level, clause) = reservation(&Forecast::None(Blocker::EtcdFull)).unwrap();
         assert_eq!(
             (level, clause.as_str()),
-            (Level::Warn, ", but etcd is full")
+            (Concern::Warn, ", but etcd is full")
         );
     }
 }

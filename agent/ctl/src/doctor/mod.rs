@@ -5,10 +5,11 @@
 //! configuration, records in etcd, answers of the agents ─▶ checks ─▶ findings ─▶ a table
 //! ```
 
+mod agents;
 mod certificates;
 mod checks;
 mod commits;
-mod coverage;
+mod evidence;
 mod exposure;
 mod former_names;
 mod logins;
@@ -27,7 +28,6 @@ mod versions;
 
 use crate::access::cluster::Cluster;
 use crate::access::records::Records;
-use crate::access::requests::Answers;
 use crate::access::session::{QUESTION_LIMIT, Session};
 use crate::args::{Doctor, Format};
 use crate::error::{CtlError, CtlResult, chain};
@@ -35,11 +35,15 @@ use crate::output::table::{Column, Empty, Sheet};
 use crate::output::terminal::{Screen, Tone};
 use crate::{say, sayn};
 use certificates::Certificate;
+use garden_report::overview::Facts;
 use garden_report::overview::receipt::{self, Receipt};
+use garden_report::rest::MemberReport;
 use garden_report::rest::preflight::Problem;
+use hyper::Method;
+use notes::Concern;
 use proto::core::reason::Cause;
 use proto::core::reason::with_advice;
-use proto::dcs::RecordState;
+use proto::dcs::{MemberRecord, RecordState};
 use proto::ids::MemberName;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -102,8 +106,10 @@ pub enum Agent {
 pub struct Documents {
     /// The member's status, as `GET /patroni` returns it.
     pub status: Value,
-    /// `GET /garden`; null for a member of Patroni.
-    pub garden: Value,
+    /// `GET /garden`; `None` for a member of Patroni.
+    pub report: Option<MemberReport>,
+    /// The members whose REST API this member cannot reach, each with the address and the error.
+    pub unreachable: BTreeMap<MemberName, String>,
     /// The members that refuse this member's logins; null if the agent has not reported them.
     pub logins: Value,
     /// The problems that the agent has found in the poolers; null if it has not checked them.
@@ -137,31 +143,34 @@ pub struct Patient<'c> {
 impl Patient<'_> {
     /// The level of a security finding. With Patroni members it is only a warning, so that it does not block a
     /// migration, which does not make the problem worse.
-    fn exposure(&self) -> Level {
+    fn exposure(&self) -> Concern {
         let mut members = self.cluster.members();
         match members.any(|(_, record)| record.capabilities.is_none()) {
-            true => Level::Warn,
-            false => Level::Fail,
+            true => Concern::Warn,
+            false => Concern::Fail,
         }
     }
 
-    /// A text field of the member's `GET /garden`; `None` for a Patroni member.
-    fn says(&self, name: &str, key: &str) -> Option<&str> {
-        let Agent::Answers(documents) = self.agents.get(&name.into())? else {
-            return None;
-        };
-        documents.garden.get(key)?.as_str()
+    /// One member's `GET /garden`.
+    fn report(&self, name: &MemberName) -> Option<&MemberReport> {
+        self.reports().members.remove(name)
+    }
+
+    /// The cluster's facts with the reports on which the evidence rests, which had more time than the earlier ones.
+    fn facts(&self) -> Facts {
+        let mut facts = self.cluster.facts();
+        for (name, report) in self.reports().members {
+            facts.reports.insert(name.clone(), Ok(report.clone()));
+        }
+        facts
     }
 
     /// The problem that a member reports, with advice.
     fn trouble(&self, name: &MemberName) -> Option<String> {
-        let Agent::Answers(documents) = self.agents.get(name)? else {
-            return None;
-        };
         let (reason, advice) = garden_report::overview::problems::decision(
             &self.cluster.scope,
             name,
-            &documents.garden,
+            self.report(name)?,
         )?;
         advice.map(|advice| with_advice(reason, Some(&advice)))
     }
@@ -247,7 +256,7 @@ fn print(cluster: &Cluster, mut findings: Vec<Finding>, all: bool) {
 /// Collects the facts, and runs the checks.
 async fn examine(session: &Session, cluster: &mut Cluster) -> CtlResult<Vec<Finding>> {
     cluster.add_etcd_majority().await;
-    session.add_profiles(cluster).await;
+    session.add_complete_profiles(cluster).await;
     let cluster = &*cluster;
     let config = session.config();
     let etcd = async {
@@ -265,33 +274,40 @@ async fn examine(session: &Session, cluster: &mut Cluster) -> CtlResult<Vec<Find
     certificates.extend(of_etcd);
     certificates.extend(served);
     certificates.extend(certificates::of_members(cluster));
-    Ok(checks::all(&Patient {
+    let mut patient = Patient {
         cluster,
         store,
         open_etcd,
         agents,
         record_renewed: record_renewed?,
         notes: session.notes().to_vec(),
-        receipts: receipts(session, cluster).await,
+        receipts: Vec::new(),
         certificates,
-    }))
+    };
+    patient.receipts = receipts(session, &patient).await;
+    Ok(checks::all(&patient))
 }
 
 /// Reads the journals only if a member has discarded WAL.
-async fn receipts(session: &Session, cluster: &Cluster) -> Vec<Receipt> {
-    if cluster
-        .words
-        .values()
-        .flatten()
-        .all(|report| report.pointer("/lost/0").is_none())
-    {
+async fn receipts(session: &Session, patient: &Patient<'_>) -> Vec<Receipt> {
+    let reports = patient.reports().members;
+    if !reports.values().any(|report| report.has_discarded()) {
         return Vec::new();
     }
-    receipt::all(
-        &Records::fetch(session, cluster, crate::reports::lost::JOURNAL_ENTRIES)
-            .await
-            .sources(cluster),
+    let mut records = Records::fetch(
+        session,
+        patient.cluster,
+        crate::reports::lost::JOURNAL_ENTRIES,
     )
+    .await;
+    // A member that misses this request must not lose what it has reported.
+    for (name, report) in reports {
+        records
+            .documents
+            .entry(name.clone())
+            .or_insert_with(|| report.clone());
+    }
+    receipt::all(&records.sources(patient.cluster))
 }
 
 /// Whether a different member has become the leader since `cluster` was read.
@@ -337,17 +353,14 @@ async fn ask_agents(
             .await;
         (answers, jiff::Timestamp::now())
     };
-    let ((statuses, answered), gardens, logins) = tokio::join!(
+    let ((statuses, answered), mut reports) = tokio::join!(
         statuses,
-        session.ask_all(&cluster.scope, &urls, Some("garden"), QUESTION_LIMIT),
-        session.ask_all(&cluster.scope, &urls, Some("garden/logins"), LOGINS_LIMIT)
+        session.reports(&cluster.scope, &urls, QUESTION_LIMIT)
     );
-    let document = |answers: &Answers, name: &MemberName| {
-        let answer = answers.get(name)?.as_ref().ok()?;
-        answer.json().ok().filter(|_| answer.status.is_success())
-    };
+    // Patroni responds with its status document.
+    reports.retain(|_, report| report.rule.is_some());
     let (mut agents, mut served) = (BTreeMap::new(), Vec::new());
-    for (name, _) in cluster.members() {
+    for (name, record) in cluster.members() {
         let agent = match statuses.get(name) {
             None => Agent::Silent(
                 String::from("its record in etcd has no address of its agent"),
@@ -369,17 +382,9 @@ async fn ask_agents(
                 match answer.json() {
                     Ok(status) => Agent::Answers(Box::new(Documents {
                         status,
-                        garden: document(&gardens, name).unwrap_or_default(),
-                        logins: document(&logins, name)
-                            .and_then(|document| document.get("refused").cloned())
-                            .unwrap_or_default(),
-                        problems: document(&logins, name).and_then(|document| {
-                            serde_json::from_value(document.get("problems")?.clone()).ok()
-                        }),
-                        poolers: document(&logins, name)
-                            .and_then(|document| document.get("poolers").cloned())
-                            .unwrap_or_default(),
+                        report: reports.remove(name),
                         clock_ahead: date.and_then(|date| ahead(date, asked, answered)),
+                        ..trial(session, record).await.unwrap_or_default()
                     })),
                     Err(_) => Agent::Silent(
                         format!("status {} and no status document", answer.status.as_u16()),
@@ -391,6 +396,30 @@ async fn ask_agents(
         agents.insert(name.clone(), agent);
     }
     (agents, served)
+}
+
+/// Makes a member test its logins. Each test takes a WAL sender on every server, so the members must take turns.
+async fn trial(session: &Session, record: &MemberRecord) -> Option<Documents> {
+    let request = session.request(
+        record,
+        Method::GET,
+        Some("garden/logins"),
+        None,
+        LOGINS_LIMIT,
+    );
+    let response = request
+        .await
+        .ok()
+        .filter(|response| response.status.is_success())?;
+    let document = response.json().ok()?;
+    let field = |key: &str| document.get(key).cloned().unwrap_or_default();
+    Some(Documents {
+        logins: field("refused"),
+        poolers: field("poolers"),
+        problems: serde_json::from_value(field("problems")).ok(),
+        unreachable: serde_json::from_value(field("unreachable")).unwrap_or_default(),
+        ..Documents::default()
+    })
 }
 
 /// The minimum number of seconds by which an HTTP date is ahead of the local clock. The response was written between

@@ -1,33 +1,66 @@
-//! The collector of the checks' findings.
+//! The collector of the checks' findings. Only [`Notes::pass`] can add `OK`.
 
+use super::evidence::Evidence;
 use super::{Finding, Level};
+
+/// The levels that a check may choose.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Concern {
+    Unchecked,
+    Warn,
+    Fail,
+}
 
 /// Collects findings.
 #[derive(Default)]
-pub struct Notes(pub(super) Vec<Finding>);
+pub struct Notes(Vec<Finding>);
 
 impl Notes {
     /// Adds a finding.
-    pub fn add(&mut self, check: &'static str, level: Level, text: impl Into<String>) {
+    pub fn add(&mut self, check: &'static str, concern: Concern, text: impl Into<String>) {
+        let level = match concern {
+            Concern::Unchecked => Level::Unchecked,
+            Concern::Warn => Level::Warn,
+            Concern::Fail => Level::Fail,
+        };
         let text = text.into();
         self.0.push(Finding { check, level, text });
     }
 
     /// Adds a warning.
     pub fn warn(&mut self, check: &'static str, text: impl Into<String>) {
-        self.add(check, Level::Warn, text);
+        self.add(check, Concern::Warn, text);
     }
 
     /// Adds a failure, which needs immediate attention.
     pub fn fail(&mut self, check: &'static str, text: impl Into<String>) {
-        self.add(check, Level::Fail, text);
+        self.add(check, Concern::Fail, text);
     }
 
-    /// Adds an OK finding, unless this check has already reported a finding.
-    pub fn else_ok(&mut self, check: &'static str, text: impl Into<String>) {
-        if self.0.iter().all(|finding| finding.check != check) {
-            self.add(check, Level::Ok, text);
+    /// Adds `OK` with this text, or `SKIP` if the evidence is incomplete.
+    pub fn pass(&mut self, check: &'static str, evidence: Evidence, text: impl Into<String>) {
+        let (level, text) = match evidence.shortfall() {
+            Some(missing) => (Level::Unchecked, missing),
+            None => (Level::Ok, text.into()),
+        };
+        self.0.push(Finding { check, level, text });
+    }
+
+    /// As [`Self::pass`], unless this check has a finding already.
+    pub fn else_pass(&mut self, check: &'static str, evidence: Evidence, text: impl Into<String>) {
+        if !self.has(check) {
+            self.pass(check, evidence, text);
         }
+    }
+
+    /// Whether this check has a finding.
+    pub fn has(&self, check: &str) -> bool {
+        self.0.iter().any(|finding| finding.check == check)
+    }
+
+    /// The findings, in the order in which they were added.
+    pub fn into_findings(self) -> Vec<Finding> {
+        self.0
     }
 
     #[cfg(test)]

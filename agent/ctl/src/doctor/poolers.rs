@@ -1,7 +1,7 @@
 //! Checks that the PgBouncers can be paused. Each agent checks them, because any member may have to resume a PgBouncer.
 
+use super::Patient;
 use super::notes::Notes;
-use super::{Agent, Patient};
 use std::collections::BTreeMap;
 
 const CHECK: &str = "poolers";
@@ -21,10 +21,8 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
         return;
     }
     let mut found: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for (name, agent) in &patient.agents {
-        let Agent::Answers(documents) = agent else {
-            continue;
-        };
+    let statuses = patient.statuses();
+    for (name, documents) in statuses.members {
         let problems: Vec<&str> = match documents.poolers.as_array() {
             Some(problems) => problems.iter().filter_map(|text| text.as_str()).collect(),
             None => vec![UNCHECKED],
@@ -36,7 +34,11 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
     for (problem, members) in found {
         notes.warn(CHECK, format!("{problem} ({})", members.join(", ")));
     }
-    notes.else_ok(CHECK, "every member can pause and resume the poolers");
+    notes.else_pass(
+        CHECK,
+        statuses.evidence,
+        "every member can pause and resume the poolers",
+    );
 }
 
 const UNCHECKED: &str =

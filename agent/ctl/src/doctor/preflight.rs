@@ -1,7 +1,7 @@
 //! Reports the prerequisites of a failover that the members have found missing.
 
-use super::notes::Notes;
-use super::{Agent, Level, Patient};
+use super::Patient;
+use super::notes::{Concern, Notes};
 use garden_report::rest::preflight::Topic;
 use std::collections::BTreeMap;
 
@@ -9,14 +9,9 @@ use std::collections::BTreeMap;
 pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "prerequisites";
     let mut found: BTreeMap<&str, (Topic, Vec<&str>)> = BTreeMap::new();
-
-    for (name, agent) in &patient.agents {
-        let problems = match agent {
-            Agent::Answers(documents) => documents.problems.as_ref(),
-            Agent::Silent(..) => None,
-        };
-
-        for problem in problems.into_iter().flatten() {
+    let trials = patient.trials();
+    for (name, documents) in trials.members {
+        for problem in documents.problems.iter().flatten() {
             let entry = found.entry(&problem.text);
             let (_, members) = entry.or_insert((problem.topic, Vec::new()));
             members.push(name.as_str());
@@ -25,22 +20,23 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
     for (text, (topic, members)) in found {
         let (check, level) = match topic {
             Topic::Password => ("passwords", patient.exposure()),
-            Topic::Unchecked => (CHECK, Level::Unchecked),
+            Topic::Unchecked => (CHECK, Concern::Unchecked),
             // The check of the local configuration has shown it.
             Topic::Setting
                 if patient.notes.iter().any(|note| note == text) && members.len() == 1 =>
             {
                 continue;
             }
-            Topic::Setting => ("settings", Level::Warn),
-            Topic::Journal | Topic::Socket | Topic::Other => (CHECK, Level::Warn),
-            Topic::Directory | Topic::Program | Topic::Library => (CHECK, Level::Fail),
-            Topic::RewindUser | Topic::Rewind => (CHECK, Level::Fail),
+            Topic::Setting => ("settings", Concern::Warn),
+            Topic::Journal | Topic::Socket | Topic::Other => (CHECK, Concern::Warn),
+            Topic::Directory | Topic::Program | Topic::Library => (CHECK, Concern::Fail),
+            Topic::RewindUser | Topic::Rewind => (CHECK, Concern::Fail),
         };
         notes.add(check, level, format!("{}: {text}", members.join(", ")));
     }
-    notes.else_ok(
+    notes.else_pass(
         CHECK,
+        trials.evidence,
         format!(
             "directories, programs and permissions are correct on {}",
             patient.cluster.names()

@@ -1,12 +1,12 @@
 //! Checks of the configuration file and of the keys in etcd.
 
-use super::notes::Notes;
-use super::{Agent, Level, Patient};
+use super::Patient;
+use super::evidence::Evidence;
+use super::notes::{Concern, Notes};
 use crate::keys::edit::slips;
 use garden_report::cluster_table::identity;
 use proto::core::judge::failsafe;
 use proto::dcs::{ConfigRecord, Initialize};
-use serde_json::Value;
 use std::collections::BTreeMap;
 
 /// Reports the warnings about the configuration file.
@@ -15,7 +15,7 @@ pub fn configuration(patient: &Patient<'_>, notes: &mut Notes) {
     for note in &patient.notes {
         notes.warn(CHECK, note.clone());
     }
-    notes.else_ok(CHECK, "every key is known");
+    notes.else_pass(CHECK, Evidence::first_hand(), "every key is known");
 }
 
 /// Reports etcd keys whose values cannot be parsed.
@@ -25,7 +25,7 @@ pub fn records(patient: &Patient<'_>, notes: &mut Notes) {
     for garbled in &view.garbled {
         // The cluster cannot operate without these two keys. Other unreadable keys are treated as absent.
         let stops = matches!(garbled.key.as_str(), "record" | "config");
-        let level = if stops { Level::Fail } else { Level::Warn };
+        let level = if stops { Concern::Fail } else { Concern::Warn };
         let text = format!(
             "/{}: {}. Correct or delete this key with etcdctl",
             garbled.key, garbled.problem
@@ -33,8 +33,9 @@ pub fn records(patient: &Patient<'_>, notes: &mut Notes) {
         notes.add(CHECK, level, text);
     }
     let count = patient.cluster.snapshot.entries.len();
-    notes.else_ok(
+    notes.else_pass(
         CHECK,
+        patient.keys(),
         format!("{count} keys at revision {}, all readable", view.revision),
     );
 }
@@ -51,8 +52,9 @@ pub fn member_list(patient: &Patient<'_>, notes: &mut Notes) {
             ),
         );
     }
-    notes.else_ok(
+    notes.else_pass(
         CHECK,
+        patient.keys().and(patient.statuses().evidence),
         "no missing member would stop the primary in an outage of etcd",
     );
 }
@@ -61,7 +63,7 @@ pub fn member_list(patient: &Patient<'_>, notes: &mut Notes) {
 pub fn identifier(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "system identifier";
     match &patient.cluster.view.initialize {
-        Some(Initialize::System(id)) => notes.add(CHECK, Level::Ok, id.to_string()),
+        Some(Initialize::System(id)) => notes.pass(CHECK, patient.keys(), id.to_string()),
         Some(Initialize::Bootstrapping(_)) => notes.warn(
             CHECK,
             "the cluster is being created. If this lasts, see the log of the bootstrapping member",
@@ -117,8 +119,11 @@ pub fn dynamic(patient: &Patient<'_>, notes: &mut Notes) {
         ),
         false => String::new(),
     };
-    notes.else_ok(
+    notes.else_pass(
         CHECK,
+        patient
+            .keys()
+            .and(patient.reports().evidence.of_current_agents()),
         format!(
             "ttl {} s, loop_wait {} s, retry_timeout {} s{lease}",
             timing.ttl().as_secs(),
@@ -131,12 +136,8 @@ pub fn dynamic(patient: &Patient<'_>, notes: &mut Notes) {
 /// The configured parameters that PostgreSQL has rejected, each with the members that report it.
 fn left_out<'p>(patient: &'p Patient<'_>) -> BTreeMap<&'p str, Vec<&'p str>> {
     let mut found: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for (name, agent) in &patient.agents {
-        let Agent::Answers(documents) = agent else {
-            continue;
-        };
-        let names = documents.garden.get("left_out").and_then(Value::as_array);
-        for parameter in names.into_iter().flatten().filter_map(Value::as_str) {
+    for (name, report) in patient.reports().members {
+        for parameter in report.left_out.iter().flatten() {
             found.entry(parameter).or_default().push(name.as_str());
         }
     }

@@ -1,7 +1,8 @@
 //! Checks of etcd: its servers, its free space and its compaction.
 
-use super::notes::Notes;
-use super::{Agent, Level, Patient};
+use super::Patient;
+use super::evidence::Evidence;
+use super::notes::{Concern, Notes};
 use crate::access::cluster::Cluster;
 use garden_client::etcd::{EtcdMember, EtcdStatus, NoStatus, REVISIONS_MAX};
 use garden_report::overview::problems::lacks_etcd;
@@ -62,14 +63,11 @@ pub fn etcd(patient: &Patient<'_>, notes: &mut Notes) {
             ),
         );
     }
-    for (name, agent) in &patient.agents {
+    let reports = patient.reports();
+    for (name, report) in reports.members {
         // Both responses must say so, because a single request to etcd may be slow.
-        let earlier = patient
-            .cluster
-            .words
-            .get(name)
-            .is_some_and(|report| report.as_ref().is_ok_and(lacks_etcd));
-        if earlier && matches!(agent, Agent::Answers(documents) if lacks_etcd(&documents.garden)) {
+        let earlier = patient.cluster.report(name).is_some_and(lacks_etcd);
+        if earlier && lacks_etcd(report) {
             notes.fail(CHECK, format!("the agent of {name} cannot use etcd, so it takes part in no failover: see its log, and its section etcd3"));
         }
     }
@@ -81,7 +79,7 @@ pub fn etcd(patient: &Patient<'_>, notes: &mut Notes) {
     if servers.is_empty() {
         notes.add(
             CHECK,
-            Level::Unchecked,
+            Concern::Unchecked,
             "its servers were not checked, because it did not list them",
         );
     }
@@ -89,33 +87,48 @@ pub fn etcd(patient: &Patient<'_>, notes: &mut Notes) {
         servers,
         *keeps_history,
         patient.cluster.view.revision,
+        reports.evidence.of_current_agents(),
         notes,
     );
 }
 
-fn report(servers: &[EtcdMember], keeps_history: bool, revision: Revision, notes: &mut Notes) {
+fn report(
+    servers: &[EtcdMember],
+    keeps_history: bool,
+    revision: Revision,
+    evidence: Evidence,
+    notes: &mut Notes,
+) {
     const CHECK: &str = "etcd";
-    let answering = servers
-        .iter()
+    let voters = || servers.iter().filter(|server| !server.is_learner);
+    let answering = voters()
         .filter(|server| !matches!(server.status, Err(NoStatus::Silent(_))))
         .count();
     for server in servers {
+        if server.is_learner {
+            let text = format!(
+                "server {} is a learner, so only {} servers count for the majority: run `etcdctl member promote` once it has caught up",
+                name(server),
+                voters().count()
+            );
+            notes.warn(CHECK, text);
+        }
         match &server.status {
             Err(NoStatus::Silent(why)) => {
-                notes.warn(CHECK, silent(server, why, answering, servers.len()));
+                notes.warn(CHECK, silent(server, why, answering, voters().count()));
             }
             Err(NoStatus::Denied) => {}
             Ok(status) => space(server, status, revision, notes),
         }
     }
     history(servers, keeps_history, notes);
-    if servers.iter().any(is_denied) && notes.0.iter().all(|finding| finding.check != CHECK) {
-        notes.add(CHECK, Level::Unchecked,
+    if servers.iter().any(is_denied) && !notes.has(CHECK) {
+        notes.add(CHECK, Concern::Unchecked,
             "all its servers answer. This user may not see their status, so check their space as root with `etcdctl \
              endpoint status`",
         );
     }
-    notes.else_ok(CHECK, "all its servers answer and have space");
+    notes.else_pass(CHECK, evidence, "all its servers answer and have space");
 }
 
 /// Warns if etcd is not compacted, because old revisions fill it up.
@@ -201,14 +214,31 @@ fn space(server: &EtcdMember, status: &EtcdStatus, revision: Revision, notes: &m
 #[cfg(test)]
 mod tests {
 
+    use super::super::Level;
     use super::*;
 
     fn server(status: Result<EtcdStatus, NoStatus>) -> EtcdMember {
         EtcdMember {
             name: String::from("e1"),
             urls: vec![String::from("http://h:2379")],
+            is_learner: false,
             status,
         }
+    }
+
+    #[test]
+    fn a_learner_is_not_taken_for_a_voter() {
+        let mut servers = vec![server(Ok(status(1, ""))); 3];
+        servers[2].is_learner = true;
+        let mut notes = Notes::default();
+        report(
+            &servers,
+            false,
+            Revision(7),
+            Evidence::first_hand(),
+            &mut notes,
+        );
+        assert!(notes.into_findings()[0].text.contains("only 2 servers"));
     }
 
     fn status(size_mb: u64, alarm: &str) -> EtcdStatus {
@@ -260,7 +290,13 @@ mod tests {
         let servers = [server(Err(NoStatus::Denied))];
         for (keeps_history, level) in [(false, Level::Unchecked), (true, Level::Warn)] {
             let mut notes = Notes::default();
-            report(&servers, keeps_history, Revision(7), &mut notes);
+            report(
+                &servers,
+                keeps_history,
+                Revision(7),
+                Evidence::first_hand(),
+                &mut notes,
+            );
             assert_eq!(notes.levels(), [level]);
         }
     }
@@ -273,7 +309,13 @@ mod tests {
                 ..status(size, "")
             };
             let mut notes = Notes::default();
-            report(&[server(Ok(status))], false, Revision(7), &mut notes);
+            report(
+                &[server(Ok(status))],
+                false,
+                Revision(7),
+                Evidence::first_hand(),
+                &mut notes,
+            );
             assert_eq!(notes.levels(), [level], "{size} of {quota_mb} MB");
         }
     }

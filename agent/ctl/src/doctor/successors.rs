@@ -1,28 +1,19 @@
 //! What a change of leader would break, and what the last ones have lost.
 
-use super::notes::Notes;
-use super::{Agent, Level, Patient};
+use super::Patient;
+use super::notes::{Concern, Notes};
 use garden_report::overview::differences::{self, Kind};
 use garden_report::overview::{Facts, problems};
 
 /// Compares each standby with the leader.
 pub fn differences(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "next leader";
-    let mut facts = patient.cluster.facts();
-    // These responses had more time than those in the facts.
-    for (name, agent) in &patient.agents {
-        if let Agent::Answers(documents) = agent
-            && documents.garden.is_object()
-        {
-            facts
-                .reports
-                .insert(name.clone(), Ok(documents.garden.clone()));
-        }
-    }
+    let facts = patient.facts();
     for difference in differences::all(&facts) {
         match difference.kind {
             Kind::Defect => notes.fail(CHECK, difference.text),
             Kind::Setting => notes.warn(CHECK, difference.text),
+            Kind::Unchecked => notes.add(CHECK, Concern::Unchecked, difference.text),
             Kind::MissingCopy => notes.warn("replication slots", difference.text),
             // The check of the slots reports it once, unless `ignore_slots` names it.
             Kind::LocalSlot => {}
@@ -31,12 +22,13 @@ pub fn differences(patient: &Patient<'_>, notes: &mut Notes) {
     if facts.leader().is_none() {
         notes.add(
             CHECK,
-            Level::Unchecked,
+            Concern::Unchecked,
             "not checked, because there is no leader to compare with",
         );
     }
-    notes.else_ok(
+    notes.else_pass(
         CHECK,
+        patient.slots().evidence.and(patient.profiles().evidence),
         "every standby would lead with the same settings, access rules, libraries and archiving",
     );
 }
@@ -44,19 +36,21 @@ pub fn differences(patient: &Patient<'_>, notes: &mut Notes) {
 /// Reports missing libraries and changed collations.
 pub fn databases(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "databases";
-    for problem in problems::defects(&patient.cluster.facts()) {
+    for problem in problems::defects(&patient.facts()) {
         notes.fail(CHECK, problem.to_string());
     }
-    for (name, profile) in &patient.cluster.profiles {
+    let profiles = patient.profiles();
+    for (name, profile) in profiles.members {
         let count = profile.unchecked_databases;
         if count > 0 {
-            notes.add(CHECK, Level::Unchecked, format!("{name}: {count} of the databases were not checked, for lack of time or because the login failed"));
+            notes.add(CHECK, Concern::Unchecked, format!("{name}: {count} of the databases were not checked, because a login or a query failed, or a name is not UTF-8"));
         }
     }
     // Unlogged tables are chosen on purpose, so they are no warning.
-    let costs = differences::of_any_change(&patient.cluster.facts());
-    notes.else_ok(
+    let costs = differences::of_any_change(&patient.facts());
+    notes.else_pass(
         CHECK,
+        profiles.evidence,
         [
             &[String::from(
                 "the leader has the libraries and collations that the databases need",
@@ -73,13 +67,14 @@ pub fn lost(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "lost commits";
     let facts = Facts {
         receipts: patient.receipts.clone(),
-        ..patient.cluster.facts()
+        ..patient.facts()
     };
     for problem in problems::lost_commits(&facts) {
         notes.warn(CHECK, problem.text);
     }
-    notes.else_ok(
+    notes.else_pass(
         CHECK,
+        patient.reports().evidence,
         "no member has discarded an acknowledged commit in the last day",
     );
 }

@@ -1,7 +1,7 @@
 //! Checks for PostgreSQL binaries that are newer than the running server, and for settings that would prevent a start.
 
 use super::notes::Notes;
-use super::{Agent, Finding, Level, Patient};
+use super::{Finding, Level, Patient};
 use crate::access::cluster::Cluster;
 use crate::access::session::Session;
 use crate::keys::show::newer_postgres;
@@ -14,15 +14,15 @@ const TRIAL_LIMIT: Duration = Duration::from_secs(7);
 /// Reports the members that have not been restarted since a newer PostgreSQL was installed.
 pub fn installed(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "PostgreSQL version";
-    for (name, agent) in &patient.agents {
-        if let Agent::Answers(documents) = agent
-            && let Some(text) = newer_postgres(&documents.garden)
-        {
+    let reports = patient.reports();
+    for (name, report) in reports.members {
+        if let Some(text) = newer_postgres(report) {
             notes.warn(CHECK, format!("{name}: {text}"));
         }
     }
-    notes.else_ok(
+    notes.else_pass(
         CHECK,
+        reports.evidence,
         "no member has newer PostgreSQL binaries installed than it runs",
     );
 }
@@ -38,7 +38,15 @@ pub async fn next_start(session: &Session, cluster: &Cluster) -> Vec<Finding> {
     let endpoint = Some("garden/restart");
     let responses = session.ask_all(&cluster.scope, &urls, endpoint, TRIAL_LIMIT);
     let findings = responses.await.into_iter().filter_map(|(name, response)| {
-        let obstacle = Report::parse(&response.ok()?.json().ok()?)?.obstacle?;
+        let document = response.ok().and_then(|response| response.json().ok());
+        let Some(report) = document.as_ref().and_then(Report::parse) else {
+            return Some(Finding {
+                check: "next start",
+                level: Level::Unchecked,
+                text: format!("not checked on {name}, whose agent has not tried it"),
+            });
+        };
+        let obstacle = report.obstacle?;
         Some(Finding {
             check: "next start",
             level: Level::Fail,

@@ -91,6 +91,19 @@ fn judge(before: &Map<String, Value>, after: &Map<String, Value>, insists: bool)
             "nothing was changed. Access rules that the members cannot read are refused, also with --force",
         );
     }
+    let known = dynamic::problems(before);
+    let mut sections = dynamic::problems(after)
+        .into_iter()
+        .filter(dynamic::Problem::replaces_a_section);
+    if let Some(problem) = sections.find(|problem| !known.contains(problem)) {
+        return says(
+            problem.to_string(),
+            "nothing was changed, because the whole section would be lost. Write each entry as `name: value`",
+        );
+    }
+    for text in super::numbers::misspelt(before, after) {
+        note(&text);
+    }
     let old = slips(before);
     let news = |slip: &String| !old.contains(slip);
     let problems: Vec<String> = dynamic::problems(after)

@@ -4,5 +4,6 @@ pub mod adopt_upgrade;
 pub mod copy_keys;
 pub mod edit;
 pub mod forget;
+mod numbers;
 pub mod overridden;
 pub mod show;

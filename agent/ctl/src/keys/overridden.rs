@@ -24,15 +24,11 @@ pub(crate) async fn report(
         return;
     }
     let contacts = cluster.contacts();
-    let responses = session.ask_all(&cluster.scope, &contacts, Some("garden"), ASK_LIMIT);
+    let reports = session.reports(&cluster.scope, &contacts, ASK_LIMIT);
     let mut members: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for (name, response) in responses.await {
-        let status = response.ok().and_then(|response| response.json().ok());
-        let local = status
-            .as_ref()
-            .and_then(|status| status.get("local_settings"));
-        let local = local.and_then(Value::as_array).into_iter().flatten();
-        for key in local.filter_map(|key| changed.get(key.as_str()?)) {
+    for (name, report) in reports.await {
+        let local = report.local_settings.iter().flatten();
+        for key in local.filter_map(|key| changed.get(key)) {
             members.entry(key).or_default().push(name.to_string());
         }
     }

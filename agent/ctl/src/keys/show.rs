@@ -8,6 +8,7 @@ use crate::output::table::{Column, Empty, Sheet};
 use crate::{say, sayn};
 use garden_client::http::HttpError;
 use garden_config::yaml;
+use garden_report::rest::MemberReport;
 use garden_report::rest::cluster::{history_document, host_and_port};
 use hyper::Method;
 use proto::dcs::MemberRecord;
@@ -185,18 +186,16 @@ async fn agent_version(session: &Session, record: &MemberRecord) -> String {
         return String::new();
     }
     let about = document(session, record, Some("garden")).await;
-    let about = about.unwrap_or_default();
-    let version = about.get("version").and_then(Value::as_str);
-    match version {
+    match MemberReport::parse(&about.unwrap_or_default()).version {
         Some(version) => format!(" (garden-agent {version})"),
         None => String::from(" (garden-agent)"),
     }
 }
 
 /// A note if the member reports that the installed PostgreSQL binaries are newer than its running server.
-pub fn newer_postgres(document: &Value) -> Option<String> {
-    let installed = document.get("newer_postgres")?.as_u64()?;
-    let running = document.pointer("/status/server_version")?.as_u64()?;
+pub fn newer_postgres(report: &MemberReport) -> Option<String> {
+    let installed = u64::from(report.newer_postgres?);
+    let running = report.status("server_version")?.as_u64()?;
     let advice = match installed / 10_000 == running / 10_000 {
         true => "`gardenctl roll` restarts the members one at a time",
         false => {

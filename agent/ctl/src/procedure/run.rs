@@ -7,11 +7,12 @@ use crate::access::progress::Progress;
 use crate::access::session::Session;
 use crate::args::Course;
 use crate::error::{CtlResult, chain, says};
+use garden_report::rest::MemberReport;
 use proto::dcs::{Key, Op, Txn};
 use proto::ids::MemberName;
 use proto::procedure::commit::Keys;
 use proto::procedure::{Event, Facts, Procedure};
-use serde_json::{Value, json};
+use serde_json::json;
 use std::time::{Duration, Instant};
 
 /// The shortest and the longest pause between two checks of the cluster.
@@ -192,18 +193,16 @@ impl<'a> Run<'a> {
                     if let Some(result) = found(&now) {
                         break Ok(result);
                     }
-                    let field = |key: &str| now.words.get(member)?.as_ref().ok()?.get(key);
+                    let report = now.report(member);
                     let record = now.member(member.as_str()).map(|(_, record)| record);
                     let replayed = record
                         .filter(|record| record.replication_state.as_deref() != Some("streaming"))
                         .and_then(|record| record.replay_lsn);
-                    let reached = (replayed, field("copied_bytes").and_then(Value::as_u64));
+                    let reached = (replayed, report.and_then(|report| report.copied_bytes));
                     if reached > furthest {
                         (since, furthest) = (Instant::now(), reached);
                     }
-                    let text = ["failure", "reason"]
-                        .into_iter()
-                        .find_map(|key| field(key)?.as_str());
+                    let text = report.and_then(MemberReport::activity);
                     text.unwrap_or("its agent does not respond").to_owned()
                 }
                 Err(err) => chain(&err),

@@ -1,7 +1,7 @@
 //! `explain`: the role and the last decision of each member, and what happens if the leader is lost.
 
 use crate::access::cluster::Cluster;
-use crate::access::requests::no_report;
+use crate::access::requests::{no_report, report};
 use crate::access::session::{QUESTION_LIMIT, Session};
 use crate::args::Explain;
 use crate::error::{CtlResult, says};
@@ -9,12 +9,12 @@ use crate::output::terminal::{Screen, wrapped};
 use crate::say;
 use garden_report::overview::WayOut;
 use garden_report::overview::{problems, tree, verdict};
+use garden_report::rest::MemberReport;
 use garden_report::rest::live::SILENT;
 use hyper::Method;
 use proto::core::reason::with_advice;
 use proto::dcs::MemberRecord;
 use proto::ids::MemberName;
-use serde_json::Value;
 
 /// Indentation of the lines below a member, in columns.
 const INDENT: usize = 4;
@@ -29,7 +29,7 @@ pub async fn explain(session: &Session, args: Explain) -> CtlResult<()> {
             let reason = report
                 .as_ref()
                 .ok()
-                .and_then(|report| report.get("reason")?.as_str());
+                .and_then(|report| report.reason.as_deref());
             reason.inspect(|reason| print(&format!("{name}: {reason}"), INDENT));
         }
         return Ok(());
@@ -125,7 +125,7 @@ async fn own_words(
 ) -> Vec<String> {
     let scope = &cluster.scope;
     if let Some(Ok(document)) = cluster.words.get(name)
-        && document.get("rule").is_some()
+        && document.rule.is_some()
     {
         return words(scope, name, document);
     }
@@ -134,8 +134,8 @@ async fn own_words(
         .await;
     match answer {
         Err(err) => vec![problems::no_report(scope, name, &no_report(&err)).text],
-        Ok(answer) => match answer.json() {
-            Ok(document) if answer.status.is_success() && document.get("rule").is_some() => {
+        Ok(answer) => match report(&answer) {
+            Some(document) if answer.status.is_success() && document.rule.is_some() => {
                 words(scope, name, &document)
             }
             _ => vec![String::from(
@@ -145,34 +145,40 @@ async fn own_words(
     }
 }
 
-fn words(scope: &str, name: &MemberName, document: &Value) -> Vec<String> {
-    let text = |key: &str| document.get(key).and_then(Value::as_str);
-    let number = |key: &str| document.get(key).and_then(Value::as_u64);
+fn words(scope: &str, name: &MemberName, document: &MemberReport) -> Vec<String> {
     let mut lines = Vec::new();
-    let rule = text("rule").unwrap_or_default();
+    let rule = document.rule.as_deref().unwrap_or_default();
     let decision = problems::decision(scope, name, document);
     let reason = decision.as_ref().map_or("", |(reason, _)| reason);
     lines.push(match &decision {
         None => String::from("it has just been started and has not decided anything yet"),
         Some((reason, advice)) => format!("{} [{rule}]", with_advice(reason, advice.as_deref())),
     });
-    if let Some(step) = text("preparation").filter(|_| !rule.ends_with("-prepare")) {
+    if let Some(step) = document
+        .preparation
+        .as_deref()
+        .filter(|_| !rule.ends_with("-prepare"))
+    {
         lines.push(format!("it is preparing a restart: {step}"));
     }
-    if let Some(left) = number("lease_remaining_ms") {
+    if let Some(left) = document.lease_remaining_ms {
         lines.push(format!("its lease lasts for another {left} ms"));
     }
-    if let Some(why) = text("held_back") {
+    if let Some(why) = document.held_back.as_deref() {
         lines.push(format!(
             "HAProxy sends no clients here at the moment: {why}"
         ));
     }
-    if let Some(timeline) = number("target_timeline") {
+    if let Some(timeline) = document.target_timeline {
         lines.push(format!(
             "it was started for timeline {timeline}, because the archive has a newer timeline that no leader created: see `gardenctl doctor`"
         ));
     }
-    if let Some(why) = text("failure").filter(|why| !reason.contains(why)) {
+    if let Some(why) = document
+        .failure
+        .as_deref()
+        .filter(|why| !reason.contains(why))
+    {
         lines.push(format!("last: {why}"));
     }
     let found = [
@@ -181,7 +187,7 @@ fn words(scope: &str, name: &MemberName, document: &Value) -> Vec<String> {
         problems::not_reloaded(scope, name, document),
     ];
     lines.extend(found.into_iter().flatten().map(|problem| problem.text));
-    if let Some(job) = text("job") {
+    if let Some(job) = document.job.as_deref() {
         lines.push(format!("in progress: {job}"));
     }
     lines
@@ -190,11 +196,14 @@ fn words(scope: &str, name: &MemberName, document: &Value) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use serde_json::{Value, json};
+
+    fn words(document: &Value) -> Vec<String> {
+        super::words("demo", &"n1".into(), &MemberReport::parse(document))
+    }
 
     #[test]
     fn fields_that_a_member_does_not_report_are_omitted() {
-        let words = |document: &Value| words("demo", &"n1".into(), document);
         let document = json!({"rule": "leading", "reason": "I lead", "lease_remaining_ms": 7});
         assert_eq!(
             words(&document),
@@ -213,13 +222,9 @@ mod tests {
         let why = "start failed: postmaster 7 ended";
         let document = json!({"rule": "wait-start", "failure": why,
             "reason": format!("PostgreSQL failed to start 2 times: {why}")});
-        let [line] =
-            <[String; 1]>::try_from(words("demo", &"n1".into(), &document)).expect("one line");
+        let [line] = <[String; 1]>::try_from(words(&document)).expect("one line");
         assert!(line.contains("ended. See the log of PostgreSQL"), "{line}");
         let told = json!({"rule": "new-rule", "reason": "all is lost", "advice": "Go home"});
-        assert_eq!(
-            words("demo", &"n1".into(), &told),
-            ["all is lost. Go home [new-rule]"]
-        );
+        assert_eq!(words(&told), ["all is lost. Go home [new-rule]"]);
     }
 }

@@ -11,6 +11,7 @@ use crate::output::terminal::Screen;
 use crate::{output::console, say, sayn};
 use garden_report::lost::{Table, Tail};
 use garden_report::overview::receipt::{self, Receipt};
+use garden_report::rest::MemberReport;
 use hyper::Method;
 use proto::time::WallTime;
 use serde_json::{Value, json};
@@ -64,28 +65,24 @@ pub async fn lost(session: &Session, args: Lost) -> CtlResult<()> {
 async fn add_tables_and_paths(session: &Session, cluster: &Cluster, records: &mut Records) {
     let mut urls = cluster.contacts();
     urls.retain(|name, _| {
-        let tails = records
+        records
             .documents
             .get(name)
-            .and_then(|d| d.get("lost")?.as_array());
-        tails.is_some_and(|tails| !tails.is_empty())
+            .is_some_and(MemberReport::has_discarded)
     });
     for (name, answer) in session
         .ask_all(&cluster.scope, &urls, Some(ROUTE), ASK_LIMIT)
         .await
     {
         let tails = answer.map_err(|err| chain(&err)).and_then(|answer| {
-            let tails = answer.json().ok().filter(Value::is_array);
+            let tails = answer
+                .json()
+                .ok()
+                .and_then(|list| serde_json::from_value(list).ok());
             tails.ok_or_else(|| format!("it responds with {}", answer.status))
         });
-        match (
-            tails,
-            records
-                .documents
-                .get_mut(&name)
-                .and_then(|d| d.get_mut("lost")),
-        ) {
-            (Ok(tails), Some(open)) => *open = tails,
+        match (tails, records.documents.get_mut(&name)) {
+            (Ok(tails), Some(report)) => report.lost = Some(tails),
             (Ok(_), None) => {}
             (Err(why), _) => console::note(&format!(
                 "the tables and paths of {name} are missing: {why}"

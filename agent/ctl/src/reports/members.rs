@@ -95,8 +95,7 @@ async fn read(
             trouble.extend(notes.iter().map(ToString::to_string));
             trouble.extend(crate::access::site_notes::notes(&cluster));
             trouble.extend(cluster.words.iter().filter_map(|(name, document)| {
-                let progress =
-                    garden_report::overview::progress::Progress::of(document.as_ref().ok()?)?;
+                let progress = document.as_ref().ok()?.progress.as_ref()?;
                 Some(format!("{name}: {progress}"))
             }));
             trouble.extend(cluster.words.iter().filter_map(|(name, document)| {

@@ -4,7 +4,6 @@ use crate::access::cluster::Cluster;
 use crate::error::{CtlResult, says};
 use crate::output::console;
 use garden_config::invalid_controlled;
-use serde_json::Value;
 use std::collections::BTreeSet;
 
 /// Warns of each invalid parameter.
@@ -16,8 +15,8 @@ pub fn check(cluster: &Cluster) -> CtlResult<()> {
     let document = cluster.view.config.document();
     let controlled = document.map(invalid_controlled).unwrap_or_default();
     let reports = cluster.words.values().flatten();
-    let left_out = reports.filter_map(|report| report.get("left_out")?.as_array());
-    let left_out = left_out.flatten().filter_map(Value::as_str);
+    let left_out = reports.filter_map(|report| report.left_out.as_ref());
+    let left_out = left_out.flatten().map(String::as_str);
     let names: BTreeSet<&str> = left_out.chain(controlled.keys().copied()).collect();
     for name in names {
         let reasons = cluster.members().map(|(_, m)| &m.pending_restart_reason);

@@ -114,7 +114,7 @@ async fn planned(
     let reports = survey::when_applied(session, cluster).await?;
     let health = Health::of(cluster, START_LIMIT);
     let mut cluster = health.reached(session, cluster).await?;
-    session.add_profiles(&mut cluster).await;
+    session.add_complete_profiles(&mut cluster).await;
     let plan = Plan::new(&cluster, &reports, all, only);
     let affected = |name: &MemberName| plan.steps.iter().any(|step| step.member == *name);
     let reports = reports.iter().filter(|(name, _)| affected(name));

@@ -222,7 +222,7 @@ impl Run<'_> {
         record: &MemberRecord,
     ) -> CtlResult<Cluster> {
         let (mut now, _) = self.checked(cluster, name).await?;
-        self.session.add_profiles(&mut now).await;
+        self.session.add_complete_profiles(&mut now).await;
         let Successors { fit, harms, .. } = Successors::of(&now);
         if fit.is_empty() && !harms.is_empty() {
             return says(
@@ -279,7 +279,7 @@ impl Run<'_> {
         let now = wait::read(session, cluster).await.ok();
         let failure = now
             .as_ref()
-            .and_then(|now| wait::reported(now, name, "failure"));
+            .and_then(|now| now.report(name)?.failure.as_deref());
         let text = response.text();
         let why = failure
             .filter(|_| text == "restart failed")

@@ -40,7 +40,7 @@ impl Successors {
                 ));
             }
             let differences = differences::if_it_led(&facts, name);
-            let is_fit = differences.iter().all(|one| one.kind == Kind::Setting);
+            let is_fit = differences.iter().all(|one| one.kind >= Kind::Setting);
             found.fit.extend(is_fit.then(|| name.clone()));
             let texts = if is_fit {
                 &mut found.notes

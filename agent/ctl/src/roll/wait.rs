@@ -5,6 +5,7 @@ use crate::access::patience::Patience;
 use crate::access::progress::Progress;
 use crate::access::session::Session;
 use crate::error::{CtlResult, chain, says};
+use garden_report::rest::MemberReport;
 use proto::config::Tags;
 use proto::core::reason::Cause;
 use proto::dcs::MemberRecord;
@@ -30,15 +31,9 @@ pub async fn read(session: &Session, cluster: &Cluster) -> CtlResult<Cluster> {
     Ok(now)
 }
 
-/// A string field of the member's response to `GET /garden`.
-pub fn reported<'c>(cluster: &'c Cluster, name: &MemberName, key: &str) -> Option<&'c str> {
-    cluster.words.get(name)?.as_ref().ok()?.get(key)?.as_str()
-}
-
 /// A field of the member's status document. `None` for Patroni.
 pub fn status<'c>(cluster: &'c Cluster, name: &MemberName, key: &str) -> Option<&'c Value> {
-    let document = cluster.words.get(name)?.as_ref().ok()?;
-    document.get("status")?.get(key)
+    cluster.report(name)?.status(key)
 }
 
 impl Health {
@@ -113,16 +108,18 @@ impl Health {
             let Some((_, record)) = cluster.member(name.as_str()) else {
                 return Some(format!("{name} is not in the cluster"));
             };
-            let busy = ["job", "held_back"].map(|key| reported(cluster, name, key));
+            let report = cluster.report(name);
+            let is_busy =
+                report.is_some_and(|report| report.job.is_some() || report.held_back.is_some());
             let problem = match name == leader {
                 _ if !record.is_running() => Some("is not running"),
-                _ if busy.iter().any(Option::is_some) => Some("is busy"),
+                _ if is_busy => Some("is busy"),
                 true => (record.role.as_deref() == Some("replica")).then_some("is not promoted"),
                 false if is_delayed(cluster, name) => None,
                 false => (!follows(record, leading)).then_some("does not stream from the leader"),
             };
             if let Some(problem) = problem {
-                let why = reported(cluster, name, "failure").or(reported(cluster, name, "reason"));
+                let why = report.and_then(MemberReport::activity);
                 let why = why.map(|why| format!(" ({why})")).unwrap_or_default();
                 return Some(format!("{name} {problem}{why}"));
             }
@@ -135,7 +132,9 @@ impl Health {
 
 /// After a restart, a standby with `recovery_min_apply_delay` streams only when it has replayed its local WAL.
 pub fn is_delayed(cluster: &Cluster, name: &MemberName) -> bool {
-    reported(cluster, name, "cause") == Some(Cause::ApplyDelay.id())
+    cluster
+        .report(name)
+        .is_some_and(|report| report.has_cause(Cause::ApplyDelay))
 }
 
 fn follows(standby: &MemberRecord, leader: &MemberRecord) -> bool {

@@ -9,6 +9,7 @@ use crate::args::SwitchoverSite;
 use crate::error::{CtlResult, says};
 use crate::roll::{command, steps::upkeep};
 use crate::say;
+use garden_report::rest::MemberReport;
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
@@ -250,7 +251,7 @@ pub async fn reopen(source: Site<'_>, target: Option<Site<'_>>, record: &Record)
     let settled = async || {
         // A primary that has begun its demotion still stops.
         let (name, report) = source.leader("garden").await?;
-        match text(&report, "/job") {
+        match MemberReport::parse(&report).job {
             Some(job) => Err(format!("{name} is busy ({job})")),
             None => source.primary().await,
         }

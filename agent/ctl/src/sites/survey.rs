@@ -13,7 +13,7 @@ use crate::say;
 use garden_client::postgres::session::{Session, SessionKind, connect};
 use garden_client::postgres::{Address, CONNECT_LIMIT};
 use garden_report::overview::differences;
-use garden_report::rest::profile::Slot;
+use garden_report::rest::MemberReport;
 use proto::config::PermanentSlot;
 use proto::wal::{Lsn, Timeline};
 use std::time::Duration;
@@ -67,7 +67,7 @@ pub async fn check(
         say!("No pooler holds the clients, so they get errors until they reach the new primary.");
     }
     let report = source.leader("garden").await.ok();
-    let slots = report.and_then(|(_, report)| Slot::all(&report));
+    let slots = report.and_then(|(_, report)| MemberReport::parse(&report).slots);
     for slot in slots.iter().flatten().filter(|slot| slot.logical) {
         say!(
             "The logical slot {} does not move to the other site. Its consumer misses the changes that it has not read.",

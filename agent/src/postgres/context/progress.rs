@@ -1,6 +1,6 @@
 //! Measures the progress of a clone or a rewind. It is only displayed; no decision depends on it.
 
-use garden_report::overview::progress::{Estimate, Kind, Progress, parse_line};
+use garden_report::rest::progress::{Estimate, Kind, Progress, parse_line};
 use proto::core::seen::{Job, JobEnd};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

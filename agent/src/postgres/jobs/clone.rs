@@ -20,7 +20,7 @@ use crate::postgres::pgdata::{self, DurableState};
 use crate::postgres::shared::tool::Tool;
 use crate::postgres::shared::{JobCx, JobError};
 use garden_config::{CustomMethod, PostgresConfig, ReplicaMethod};
-use garden_report::overview::progress::Kind;
+use garden_report::rest::progress::Kind;
 use proto::core::seen::{DataDir, Failure, JobEnd, LeftoverKind, Upstream};
 use proto::ids::MemberName;
 use std::ffi::OsString;

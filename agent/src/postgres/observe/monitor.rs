@@ -3,6 +3,7 @@
 use super::backlog::{STARTUP, Startup};
 use crate::postgres::conf::guc::{self, Setting};
 use crate::postgres::connect;
+use crate::postgres::lossy::{self, Lossy};
 use garden_client::postgres::ConnectError;
 use proto::core::seen::{CommitWait, Receiver, SlotRow, SqlSample, WalSender};
 use proto::wal::{Lsn, Timeline};
@@ -59,7 +60,8 @@ pub(crate) struct Session {
 
 /// One statement, so that all values are from the same moment. Functions that fail in the wrong role are guarded by
 /// `CASE`, which is safe because none is immutable (PostgreSQL documentation, "Expression Evaluation Rules"). `SLOTS`
-/// is replaced by version-specific columns, and `STARTUP` by the query of that name. A WAL receiver that is still
+/// is replaced by version-specific columns, `ROWS` by the rows as JSON, and `STARTUP` by the query of that name.
+/// A WAL receiver that is still
 /// connecting is omitted: the view hides it before PostgreSQL 19, and later shows it as `connecting`.
 const SAMPLE: &str = "\
 WITH role AS (SELECT pg_catalog.pg_is_in_recovery() AS recovering), \
@@ -84,14 +86,14 @@ SELECT recovering, \
  pg_catalog.current_setting('restore_command') <> '', \
  pg_catalog.current_setting('synchronous_standby_names'), \
  pg_catalog.current_setting('synchronous_commit'), \
- (SELECT pg_catalog.json_agg(pg_catalog.row_to_json(s))::text FROM (SELECT pid, usename, \
+ (SELECT ROWS FROM (SELECT pid, usename, \
    COALESCE(application_name, '') AS application_name, pg_catalog.host(client_addr) AS client_addr, \
    state, sync_state, sync_priority, write_lsn, flush_lsn, replay_lsn, \
    NOT EXISTS (SELECT FROM pg_catalog.pg_stat_get_activity(r.pid) WHERE wait_event = 'WalSenderMain') \
      AND sync_priority > 0 AS busy, \
    CASE WHEN NOT recovering THEN flush_lsn > pg_catalog.pg_current_wal_flush_lsn() END AS ahead \
    FROM pg_catalog.pg_stat_replication r) s), \
- (SELECT pg_catalog.json_agg(pg_catalog.row_to_json(s))::text FROM (SELECT slot_name, slot_type, \
+ (SELECT ROWS FROM (SELECT slot_name, slot_type, \
    database, plugin, active, temporary, xmin IS NOT NULL AS has_xmin, restart_lsn, confirmed_flush_lsn, \
    SLOTS FROM pg_catalog.pg_replication_slots) s), \
  CASE WHEN recovering AND NOT EXISTS (SELECT FROM receiver) THEN \
@@ -131,6 +133,7 @@ impl Session {
         let version = u32::try_from(column::<i32>(&row, 0, "server_version_num")?).unwrap_or(0);
         let text = SAMPLE
             .replace("SLOTS", slot_columns(version))
+            .replace("ROWS", &lossy::bytes_of("json_agg(row_to_json(s))::text"))
             .replace("STARTUP", STARTUP);
         let sample = client.prepare(&text).await?;
         Ok(Self {
@@ -233,7 +236,9 @@ fn column<'a, T: tokio_postgres::types::FromSql<'a>>(
 }
 
 fn read(row: &Row) -> Result<SqlSample, MonitorError> {
-    let text = |index, name| column::<Option<String>>(row, index, name);
+    let text = |index, name| {
+        column::<Option<Lossy>>(row, index, name).map(|found| found.map(|text| text.0))
+    };
     let lsn = |index, name| -> Result<Lsn, MonitorError> {
         text(index, name)?.map_or(Ok(Lsn::NONE), |t| {
             t.parse().map_err(|_| MonitorError::Answer(name))

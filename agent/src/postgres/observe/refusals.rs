@@ -56,6 +56,11 @@ impl Refusals {
             // PostgreSQL is starting. That may take hours, but its completion must be noticed quickly.
             self.postpone(now, 10, LONGEST_REST / 4);
         }
+        if matches!(err, MonitorError::Answer(_))
+            && self.told.problem(&err.to_string(), now, FIRST_PAUSE)
+        {
+            tracing::warn!("the state of PostgreSQL is unknown: {err}");
+        }
         let Some((text, advice)) = refusal(err) else {
             return;
         };

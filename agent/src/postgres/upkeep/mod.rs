@@ -6,13 +6,10 @@ pub use prewarm::{advice, prewarm};
 
 use super::connect;
 use super::context::{PgContext, chain};
+use crate::postgres::lossy::{self, Lossy};
 use tokio_postgres::Client;
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
-
-/// A connection limit of -2 marks a database whose `DROP` was interrupted.
-pub(crate) const DATABASES: &str = "SELECT datname::text FROM pg_catalog.pg_database \
-    WHERE datallowconn AND NOT datistemplate AND datconnlimit <> -2 ORDER BY 1";
 
 const UNLIMITED: &str = "SET statement_timeout = 0";
 
@@ -20,12 +17,25 @@ async fn session(ctx: &PgContext, database: Option<&str>) -> Result<Client, Fail
     Ok(connect::superuser_to(ctx, database, "garden-agent upkeep").await?)
 }
 
+/// The names of the databases, the busiest first, because the time may not suffice for all.
+pub(crate) async fn database_names(client: &Client) -> Result<Vec<String>, Failure> {
+    // A connection limit of -2 marks a database whose `DROP` was interrupted.
+    let query = format!(
+        "SELECT {} FROM pg_database WHERE datallowconn AND NOT datistemplate AND datconnlimit <> -2 \
+         ORDER BY pg_stat_get_db_blocks_fetched(oid) DESC, oid",
+        lossy::bytes_of("datname::text")
+    );
+    let rows = client.query(&query, &[]).await?;
+    rows.iter()
+        .map(|row| Ok(row.try_get::<_, Lossy>(0)?.0))
+        .collect()
+}
+
+/// The databases to which we can log in. The client library sends only UTF-8, and `doctor` reports the others.
 async fn databases(ctx: &PgContext) -> Result<Vec<String>, Failure> {
-    let rows = session(ctx, None).await?.query(DATABASES, &[]).await?;
-    Ok(rows
-        .iter()
-        .map(|row| row.try_get(0))
-        .collect::<Result<_, _>>()?)
+    let mut names = database_names(&session(ctx, None).await?).await?;
+    names.retain(|name| !name.contains(char::REPLACEMENT_CHARACTER));
+    Ok(names)
 }
 
 async fn execute(ctx: &PgContext, database: Option<&str>, statement: &str) -> Result<(), Failure> {

@@ -19,6 +19,9 @@ const SCHEMAS: &str = "SELECT b.extnamespace::regnamespace::text, p.extnamespace
 const IS_LARGE: &str =
     "SELECT sum(relpages) * current_setting('block_size')::bigint >= 2 ^ 30 FROM pg_class";
 
+/// The search ends after this many databases without the extensions. Each costs a login, and the rest are less busy.
+const PLAIN_DATABASES_MAX: usize = 20;
+
 /// The time for [`advice`], which `gardenctl doctor` waits for.
 const ADVICE_LIMIT: Duration = Duration::from_secs(3);
 
@@ -55,8 +58,15 @@ pub async fn prewarm(ctx: PgContext, server: Upstream) -> Result<(), String> {
     let mut blocks = 0;
     let work = async {
         let mut result = Ok(());
+        let mut plain = 0;
         for database in databases(&ctx).await? {
-            result = result.and(load(&ctx, &server, &database, &mut blocks).await);
+            match load(&ctx, &server, &database, &mut blocks).await {
+                Ok(has_extensions) => plain += usize::from(!has_extensions),
+                Err(err) => result = result.and(Err(err)),
+            }
+            if plain == PLAIN_DATABASES_MAX {
+                break;
+            }
         }
         result
     };
@@ -77,15 +87,16 @@ pub async fn prewarm(ctx: PgContext, server: Upstream) -> Result<(), String> {
         .map_err(|err| format!("the cache of {name} may be cold: {}", chain(&*err)))
 }
 
+/// Returns whether the database has the extensions.
 async fn load(
     ctx: &PgContext,
     server: &Upstream,
     database: &str,
     loaded: &mut usize,
-) -> Result<(), Failure> {
+) -> Result<bool, Failure> {
     let local = session(ctx, Some(database)).await?;
     let Some((buffercache, prewarm)) = schemas(&local).await? else {
-        return Ok(());
+        return Ok(false);
     };
     let remote = connect::remote_to(ctx, server, Role::Superuser, database).await?;
     // A statement outlives its session, so it needs its own limit.
@@ -103,7 +114,7 @@ async fn load(
     loop {
         let rows = local.query("FETCH 64 FROM cached", &[]).await?;
         if rows.is_empty() {
-            return Ok(());
+            return Ok(true);
         }
         for row in rows {
             let (relation, fork, blocks): (u32, &str, Vec<i64>) =

@@ -3,19 +3,20 @@
 use super::{session, texts};
 use crate::clock;
 use crate::postgres::PgContext;
-use crate::postgres::upkeep::DATABASES;
+use crate::postgres::upkeep::database_names;
 use garden_report::rest::profile::Profile;
 use proto::time::MonoTime;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 use tokio_postgres::Client;
 
-/// The time for all databases together. The rest is reported as not checked.
+/// The time for one request. The rest of the databases is reported as not checked, and the next request continues.
 const LIMIT: Duration = Duration::from_secs(4);
 
-const LIBRARIES: &str =
-    "SELECT DISTINCT probin FROM pg_proc WHERE oid >= 16384 AND probin IS NOT NULL";
+/// PostgreSQL 18 ignores `$libdir/` before a function's library, and searches `dynamic_library_path`.
+const LIBRARIES: &str = "SELECT DISTINCT CASE WHEN current_setting('server_version_num')::int >= 180000 \
+    THEN regexp_replace(probin, '^[$]libdir/(?!.*/)', '') ELSE probin END FROM pg_proc WHERE oid >= 16384 AND probin IS NOT NULL";
 
 const UNLOGGED: &str = "SELECT format('%I.%s', current_database(), oid::regclass) FROM pg_class \
     WHERE relpersistence = 'u' AND relkind = 'r' ORDER BY relpages DESC LIMIT 10";
@@ -28,50 +29,87 @@ pub(crate) const COLLATIONS: &str = "WITH used AS MATERIALIZED (SELECT * FROM pg
 pub(crate) const DEFAULT_COLLATION: &str = "SELECT 'the default collation' FROM pg_database WHERE CASE WHEN datname = current_database() \
     AND datcollversion IS NOT NULL THEN datcollversion IS DISTINCT FROM pg_database_collation_actual_version(oid) END";
 
-/// The findings, and the libraries that functions need.
-type Found = (Profile, BTreeSet<String>);
+/// What one database needs.
+struct Needs {
+    libraries: BTreeSet<String>,
+    unlogged_tables: BTreeSet<String>,
+    changed_collations: BTreeSet<String>,
+}
 
-/// The last result. An open status page must not log in to every database all the time.
+struct Visit {
+    at: MonoTime,
+    /// `None` if the login or a query has failed.
+    needs: Option<Needs>,
+}
+
+/// The last visit to each database. An open status page must not log in to every database all the time.
 #[derive(Default)]
-pub(crate) struct Databases(Option<(MonoTime, Found)>);
+pub(crate) struct Databases(BTreeMap<String, Visit>);
 
 impl Databases {
+    /// Adds the findings to `profile`, and returns the libraries that functions need.
     pub(super) async fn examine(
         &mut self,
         ctx: &PgContext,
         client: &Client,
         max_age: Duration,
-    ) -> Option<Found> {
-        if let Some((_, found)) = self
-            .0
-            .as_ref()
-            .filter(|(at, _)| clock::now().since(*at) < max_age)
-        {
-            return Some(found.clone());
+        profile: &mut Profile,
+    ) -> Option<BTreeSet<String>> {
+        let names = database_names(client).await.ok()?;
+        let began = clock::now();
+        self.0.retain(|_, visit| began.since(visit.at) < max_age);
+        self.visit(ctx, &names).await;
+        let mut libraries = BTreeSet::new();
+        for name in &names {
+            let visit = self.0.get(name);
+            let Some(needs) = visit.and_then(|visit| visit.needs.as_ref()) else {
+                profile.unchecked_databases += 1;
+                profile.pending_databases += usize::from(visit.is_none());
+                continue;
+            };
+            libraries.extend(needs.libraries.iter().cloned());
+            profile
+                .unlogged_tables
+                .extend(needs.unlogged_tables.iter().cloned());
+            for collation in &needs.changed_collations {
+                profile.defects.insert(format!(
+                    "{collation} has another version than database {name} has recorded, so text indexes can return wrong \
+                     rows. Use one release of the operating system, then REINDEX and refresh the recorded version"
+                ));
+            }
         }
-        let (mut found, until) = (Found::default(), Instant::now() + LIMIT);
-        for name in texts(client, DATABASES).await? {
-            let done = Instant::now() < until
-                && timeout_at(until, one(ctx, &name, &mut found)).await == Ok(Some(()));
-            found.0.unchecked_databases += usize::from(!done);
+        Some(libraries)
+    }
+
+    /// Visits the databases without a result, for [`LIMIT`] at most.
+    async fn visit(&mut self, ctx: &PgContext, names: &[String]) {
+        let until = Instant::now() + LIMIT;
+        let due: Vec<_> = names
+            .iter()
+            .filter(|name| !self.0.contains_key(*name))
+            .collect();
+        for (index, name) in due.into_iter().enumerate() {
+            let needs = match timeout_at(until, needs_of(ctx, name)).await {
+                Ok(needs) => needs,
+                // It has had all the time, and must not keep the next request from the others.
+                Err(_) if index == 0 => None,
+                Err(_) => return,
+            };
+            let at = clock::now();
+            self.0.insert(name.clone(), Visit { at, needs });
         }
-        Some(self.0.insert((clock::now(), found)).1.clone())
     }
 }
 
-async fn one(ctx: &PgContext, database: &str, (profile, libraries): &mut Found) -> Option<()> {
+async fn needs_of(ctx: &PgContext, database: &str) -> Option<Needs> {
     let client = session(ctx, Some(database)).await?;
-    libraries.extend(texts(&client, LIBRARIES).await?);
-    profile
-        .unlogged_tables
-        .extend(texts(&client, UNLOGGED).await?);
-    let mut changed = texts(&client, COLLATIONS).await?;
+    let mut changed_collations = texts(&client, COLLATIONS).await?;
     if ctx.major_version().await.ok()? >= 15 {
-        changed.extend(texts(&client, DEFAULT_COLLATION).await?);
+        changed_collations.extend(texts(&client, DEFAULT_COLLATION).await?);
     }
-    for collation in changed {
-        profile.defects.insert(format!("{collation} has another version than database {database} has recorded, so text indexes can return wrong \
-             rows. Use one release of the operating system, then REINDEX and refresh the recorded version"));
-    }
-    Some(())
+    Some(Needs {
+        libraries: texts(&client, LIBRARIES).await?,
+        unlogged_tables: texts(&client, UNLOGGED).await?,
+        changed_collations,
+    })
 }

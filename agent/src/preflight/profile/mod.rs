@@ -6,6 +6,7 @@ mod settings;
 pub(crate) use databases::{COLLATIONS, DEFAULT_COLLATION, Databases};
 
 use crate::postgres::context::SHORT_PROGRAM_LIMIT;
+use crate::postgres::lossy::Lossy;
 use crate::postgres::{PgContext, conf, connect, libraries};
 use garden_client::{disk, tls};
 use garden_report::rest::profile::Profile;
@@ -35,7 +36,7 @@ pub(super) async fn texts(client: &Client, query: &str) -> Option<BTreeSet<Strin
         .await
         .ok()?
         .iter()
-        .map(|row| row.try_get(0).ok())
+        .map(|row| Some(row.try_get::<_, Lossy>(0).ok()?.0))
         .collect()
 }
 
@@ -46,7 +47,10 @@ pub(crate) async fn collect(
     max_age: Duration,
 ) -> Option<Profile> {
     let client = session(ctx, None).await?;
-    let (mut profile, mut needed) = databases.examine(ctx, &client, max_age).await?;
+    let mut profile = Profile::default();
+    let mut needed = databases
+        .examine(ctx, &client, max_age, &mut profile)
+        .await?;
     settings::read(&client, &ctx.config().postgresql, &mut profile).await?;
     let mut plugins = texts(&client, PLUGINS).await?;
     for (_, slot) in &ctx.cluster().slots {

@@ -2,10 +2,12 @@
 
 use crate::postgres::conf::settings::text_of;
 use crate::postgres::jobs::archive::is_placeholder;
+use crate::postgres::lossy::Lossy;
 use base64::Engine;
 use garden_config::{ConfRole, PostgresConfig};
 use garden_report::rest::profile::{Profile, Setting};
 use sha2::{Digest, Sha256};
+use std::collections::BTreeMap;
 use tokio_postgres::Client;
 
 /// This session overrides some parameters, so those are read from the files.
@@ -14,6 +16,10 @@ const PARAMETERS: &str = "SELECT lower(s.name), CASE WHEN own THEN coalesce(f.se
     FROM (SELECT *, source IN ('client', 'session') AS own FROM pg_settings) s \
     LEFT JOIN pg_file_settings f ON f.applied AND lower(f.name) = lower(s.name) \
     WHERE context <> 'internal' AND source <> 'override'";
+
+/// `pg_settings` omits custom parameters. The last line of each one counts.
+const CUSTOM: &str = "SELECT lower(name), setting, sourcefile LIKE '%/postgresql.auto.conf' FROM pg_file_settings \
+    WHERE name LIKE '%.%' AND lower(name) NOT IN (SELECT lower(name) FROM pg_settings) ORDER BY seqno";
 
 const ARCHIVER: &str = "SELECT CASE WHEN current_setting('archive_mode') = 'off' THEN '' \
     ELSE coalesce(nullif(current_setting('archive_library', true), ''), current_setting('archive_command')) END";
@@ -58,7 +64,7 @@ fn is_local(name: &str) -> bool {
     ]
     .contains(&name)
         || LOCAL_PREFIXES.iter().any(|start| name.starts_with(start))
-        || LOCAL_SUFFIXES.iter().any(|end| name.ends_with(end))
+        || (name != "search_path" && LOCAL_SUFFIXES.iter().any(|end| name.ends_with(end)))
 }
 
 /// Three bytes tell values apart, and are too few to confirm a guess at a long secret.
@@ -132,7 +138,25 @@ pub(super) async fn read(
                 .ok()?,
         ),
     };
+    profile.custom_settings = Some(custom(client, pg).await?);
     access_and_scripts(client, pg, profile).await
+}
+
+async fn custom(client: &Client, pg: &PostgresConfig) -> Option<BTreeMap<String, Setting>> {
+    let mut settings = BTreeMap::new();
+    for row in client.query(CUSTOM, &[]).await.ok()? {
+        let name: String = row.try_get(0).ok()?;
+        let setting = Setting {
+            value: digest(&row.try_get::<_, Lossy>(1).ok()?.0),
+            altered: row.try_get(2).ok()?,
+            pending: false,
+        };
+        // A parameter that is configured by role differs on purpose.
+        if !is_local(&name) && (setting.altered || as_primary(pg, &name).is_none()) {
+            settings.insert(name, setting);
+        }
+    }
+    Some(settings)
 }
 
 async fn access_and_scripts(

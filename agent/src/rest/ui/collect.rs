@@ -5,12 +5,13 @@
 //! which the leader lease depends.
 
 use crate::lease::peers::chain;
-use crate::rest::read;
+use crate::rest::report;
 use crate::rest::shared::Shared;
 use garden_client::http::{HttpClient, HttpError, sibling_url, tls_failure};
 use garden_report::overview::change::{self, Entry};
 use garden_report::overview::receipt::{self, LastChange, Sources};
 use garden_report::overview::{EtcdState, Facts, NoReport, Reports};
+use garden_report::rest::MemberReport;
 use garden_report::rest::live::{self, Answer};
 use garden_report::rest::{Published, records};
 use hyper::Method;
@@ -44,7 +45,7 @@ pub(super) async fn facts(shared: &Shared, published: &Published) -> Facts {
         let record = entry.record.clone();
         requests.spawn(async move { (name, ask(&client, &record).await) });
     }
-    let own = read::garden_document(shared, published).await;
+    let own = report::of_member(shared, published).await;
     let mut answers = BTreeMap::from([(settings.me.clone(), status(&own))]);
     let mut reports = Reports::from([(settings.me.clone(), Ok(own))]);
     for (name, response) in requests.join_all().await {
@@ -88,33 +89,31 @@ fn alone(me: &MemberName, api_url: &str) -> ClusterView {
     ClusterView::read(&records::snapshot(&texts))
 }
 
-/// The member's `GET /garden`, with its status document in `status`; `null` for a response that is not JSON.
-async fn ask(client: &HttpClient, record: &MemberRecord) -> Result<Value, HttpError> {
+/// The member's `GET /garden`, with its status document in `status`; empty for a response that is not JSON.
+async fn ask(client: &HttpClient, record: &MemberRecord) -> Result<MemberReport, HttpError> {
     let api_url = record.api_url.as_deref().unwrap_or_default();
-    let mut document = Map::new();
+    let mut report = MemberReport::default();
     if record.capabilities.is_some() {
         let url = sibling_url(api_url, "garden")?;
         match client.poll(&url, ASK_LIMIT).await?.json() {
-            Ok(Value::Object(fields)) => document = fields,
-            _ => return Ok(Value::Null),
+            Ok(document @ Value::Object(_)) => report = MemberReport::parse(&document),
+            _ => return Ok(report),
         }
     }
     // Patroni and version 0.1.0 report their status only at `api_url`. Do not use `poll`: its
     // connection must stay free for leader elections.
-    if !document.get("status").is_some_and(Value::is_object) {
+    if report.status.is_none() {
         let response = client
             .request(Method::GET, api_url, None, ASK_LIMIT)
             .await?;
-        document.insert("status".into(), response.json().unwrap_or_default());
+        report.status = response.json().unwrap_or_default().as_object().cloned();
     }
-    Ok(Value::Object(document))
+    Ok(report)
 }
 
-fn status(document: &Value) -> Answer {
-    match document.get("status") {
-        Some(Value::Object(status)) if status.contains_key("state") => {
-            Answer::Status(status.clone())
-        }
+fn status(report: &MemberReport) -> Answer {
+    match &report.status {
+        Some(status) if status.contains_key("state") => Answer::Status(status.clone()),
         _ => Answer::Other,
     }
 }
@@ -123,8 +122,8 @@ fn status(document: &Value) -> Answer {
 fn understand(
     cluster: &ClusterIdentity,
     name: &MemberName,
-    response: Result<Value, HttpError>,
-) -> (Answer, Result<Value, NoReport>) {
+    response: Result<MemberReport, HttpError>,
+) -> (Answer, Result<MemberReport, NoReport>) {
     let failed = |error: String, tls| Err(NoReport { error, tls });
     let document = match response {
         Ok(document) => document,
@@ -181,7 +180,7 @@ impl Journals {
                 continue;
             };
             documents.insert(name.clone(), report.clone());
-            let rule = report.get("rule").and_then(Value::as_str);
+            let rule = report.rule.as_deref();
             let stage = Stage {
                 leader: facts.leader().cloned(),
                 timeline: record.timeline,

@@ -1,7 +1,7 @@
 //! The progress of a real `pg_basebackup`, which is throttled so that it can be observed.
 
 use crate::postgres::{LIMIT, Node, as_postgres, clone_of, primary};
-use garden_report::overview::progress::{Kind, Progress};
+use garden_report::rest::progress::{Kind, Progress};
 use proto::core::seen::JobEnd;
 use std::time::Duration;
 

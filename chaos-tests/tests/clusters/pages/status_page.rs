@@ -12,7 +12,7 @@ use tokio::net::TcpListener;
 const DESKTOP: u32 = 1000;
 const PHONE: u32 = 360;
 
-/// `deploy/lib/screenshot` takes the picture of the README from this test.
+/// `deploy/lib/screenshot` takes the picture of the manual from this test.
 #[test]
 fn the_page_follows_a_failover() {
     cluster_test("status_page_failover", async {

@@ -8,6 +8,7 @@ use chaos_tests::process::{self, Launch};
 use chaos_tests::template::SCOPE;
 use chaos_tests::{Binaries, Builder, Cluster, Member, cluster_test, steps, wait};
 use garden_report::overview::evidence::Evidence;
+use garden_report::rest::MemberReport;
 use proto::time::WallTime;
 use proto::wal::{Lsn, Timeline};
 use serde_json::{Value, json};
@@ -57,6 +58,26 @@ fn nothing_that_a_released_version_offers_has_vanished_or_changed_its_type() {
         .await?;
         Ok(())
     });
+}
+
+#[test]
+fn the_report_has_a_field_of_the_right_type_for_all_that_a_release_sends() -> Result<()> {
+    let (schema, promised) = (MemberReport::schema(), promised()?);
+    let fields = promised
+        .iter()
+        .filter_map(|fact| fact.split_once(" /garden $.")?.1.split_once(": "));
+    let outer: Vec<_> = fields
+        .filter(|(name, _)| !name.contains(['.', '[']))
+        .collect();
+    ensure!(!outer.is_empty(), "no field is recorded");
+    for (name, kind) in outer {
+        let types = schema["properties"][name]["type"].to_string();
+        ensure!(
+            types.replace("integer", "number").contains(kind),
+            "{name} was {kind}, and is {types}"
+        );
+    }
+    Ok(())
 }
 
 /// Two members after a switchover from node1 to node2.

@@ -155,3 +155,48 @@ fn a_later_certificate_has_the_names_of_the_earlier_ones() {
         Ok(())
     });
 }
+
+#[test]
+fn force_does_not_replace_the_parameters_with_a_text() {
+    cluster_test("parameters_as_text", async {
+        let cluster = prepared(1, json!({"work_mem": "5MB"}))?;
+        start(&cluster).await?;
+        let (status, said) = cluster
+            .ctl(&[
+                "edit-config",
+                "--force",
+                "-s",
+                "postgresql.parameters=work_mem = 8MB",
+            ])
+            .await?;
+        ensure!(
+            !status.success() && said.contains("expected a mapping"),
+            "{said}"
+        );
+        let said = cluster
+            .ctl_ok(&["edit-config", "--force", "-p", "work_mem=8mb"])
+            .await?;
+        ensure!(said.contains("did you mean 8MB?"), "{said}");
+        Ok(())
+    });
+}
+
+#[test]
+fn members_that_were_all_emptied_are_told_how_to_begin_again() {
+    cluster_test("all_empty", async {
+        let cluster = prepared(1, json!({}))?;
+        start(&cluster).await?;
+        let member = cluster.member(0)?;
+        member.stop_agent()?;
+        std::fs::remove_dir_all(member.data_dir())?;
+        member.start()?;
+        let said = super::prints(
+            &cluster,
+            &["explain"],
+            "an empty database, run `gardenctl remove garden`",
+        )
+        .await?;
+        ensure!(!said.contains("Start node1"), "{said}");
+        Ok(())
+    });
+}

@@ -1,7 +1,9 @@
 //! When `doctor`, the status page, `roll` or `--validate-config` says that all is well, it is.
 
 mod bad_input;
+mod databases;
 mod harm;
+mod neighbours;
 mod next_leader;
 mod next_start;
 

@@ -88,7 +88,7 @@ fn missing_libraries_and_changed_collations_are_reported() {
             &cluster,
             1,
             &[
-                ("FAIL", "the library $libdir/absent"),
+                ("FAIL", "absent, which an extension"),
                 ("FAIL", "the collation old has another version"),
             ],
         )

@@ -1,10 +1,12 @@
 //! What would be different if a standby led. `doctor`, the status page, `switchover` and `roll` ask; no election does.
 
 use super::Facts;
-use crate::rest::profile::{Profile, Setting, Slot};
+use crate::rest::member::Slot;
+use crate::rest::profile::{Profile, Setting};
 use proto::config::Tags;
+use proto::core::judge::slots::Owner;
 use proto::ids::MemberName;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// These may differ with the size of the machine, so only `ALTER SYSTEM` makes them worth reporting.
 const SIZING: [&str; 9] = [
@@ -30,6 +32,8 @@ pub enum Kind {
     LocalSlot,
     /// A setting, access rule or certificate differs, perhaps on purpose.
     Setting,
+    /// Some databases were not examined, so a defect may be unknown.
+    Unchecked,
 }
 
 /// One consequence of making a standby the leader.
@@ -101,6 +105,15 @@ fn compare(facts: &Facts, name: &MemberName, then: &Profile) -> Option<Vec<Diffe
     for defect in then.defects.difference(&now.defects) {
         add(Kind::Defect, defect.clone());
     }
+    if then.unchecked_databases > 0 {
+        let count = then.unchecked_databases;
+        add(
+            Kind::Unchecked,
+            format!(
+                "a library or collation might be missing: {count} of the databases were not checked"
+            ),
+        );
+    }
     let others = [
         settings(now, then),
         access_rules(leader, now, then),
@@ -131,7 +144,7 @@ pub fn of_any_change(facts: &Facts) -> Vec<String> {
     let limit = facts.config.native.unarchived_wal_max_mb;
     let archive = facts
         .report(leader)
-        .and_then(|report| report.get("archiving")?.as_str());
+        .and_then(|report| report.archiving.as_deref());
     let archive = archive.map(|trouble| {
         format!("{trouble}. The members keep up to {limit} MB of that WAL, and archive it later")
     });
@@ -151,19 +164,17 @@ fn some_of(names: impl Iterator<Item = impl ToString>) -> String {
 }
 
 fn slots(facts: &Facts, leader: &MemberName, name: &MemberName) -> Option<Vec<Difference>> {
-    let (mut slots, copies) = (
-        Slot::all(facts.report(leader)?)?,
-        Slot::all(facts.report(name)?)?,
-    );
+    let mut slots = facts.report(leader)?.slots.clone()?;
+    let copies = facts.report(name)?.slots.as_ref()?;
     // An undeclared slot of the same name is left from an earlier leadership, and would repeat changes.
     let is_copied = |slot: &Slot| {
-        copies
-            .iter()
-            .any(|copy| copy.name == slot.name && copy.is_usable() && !copy.belongs_to("unknown"))
+        copies.iter().any(|copy| {
+            copy.name == slot.name && copy.is_usable() && !copy.belongs_to(Owner::Unknown)
+        })
     };
     slots.retain(|slot| slot.logical && slot.is_usable() && !is_copied(slot));
     let difference = |slot: Slot| {
-        let advice = match (slot.failover, slot.belongs_to("cluster")) {
+        let advice = match (slot.failover, slot.belongs_to(Owner::Cluster)) {
             (true, _) => {
                 "check sync_replication_slots and hot_standby_feedback, and see PostgreSQL's log there"
             }
@@ -191,11 +202,26 @@ fn slots(facts: &Facts, leader: &MemberName, name: &MemberName) -> Option<Vec<Di
     Some(slots.into_iter().map(difference).collect())
 }
 
+/// The settings of `own`, with an empty value for each custom parameter that only `other` has.
+fn with_custom(own: &Profile, other: &Profile) -> BTreeMap<String, Setting> {
+    let mut settings = own.settings.clone();
+    if let (Some(ours), Some(theirs)) = (&own.custom_settings, &other.custom_settings) {
+        // Where its library is loaded, a parameter has another form.
+        let is_custom = |name: &&String| {
+            !own.settings.contains_key(*name) && !other.settings.contains_key(*name)
+        };
+        for name in ours.keys().chain(theirs.keys()).filter(is_custom) {
+            settings.insert(name.clone(), ours.get(name).cloned().unwrap_or_default());
+        }
+    }
+    settings
+}
+
 fn settings(now: &Profile, then: &Profile) -> Option<String> {
+    let (before, after) = (with_custom(now, then), with_custom(then, now));
     let mut altered = false;
     let change = |(name, old): (&String, &Setting)| {
-        let new = then
-            .settings
+        let new = after
             .get(name)
             .filter(|new| new.value != old.value && !new.pending && !old.pending)?;
         let by_hand = old.altered || new.altered;
@@ -211,8 +237,8 @@ fn settings(now: &Profile, then: &Profile) -> Option<String> {
             },
         )
     };
-    let changes = Some(some_of(now.settings.iter().filter_map(change)))
-        .filter(|changes| !changes.is_empty())?;
+    let changes =
+        Some(some_of(before.iter().filter_map(change))).filter(|changes| !changes.is_empty())?;
     let advice = match altered {
         true => {
             "ALTER SYSTEM is not replicated: use ALTER SYSTEM RESET, and `gardenctl edit-config`"

@@ -1,17 +1,17 @@
 //! The input of an overview: the keys in etcd, and what the members report.
 
 use super::receipt::Receipt;
-use crate::rest::live::Heard;
+use crate::rest::MemberReport;
+use crate::rest::live::{Heard, SILENT};
 use crate::rest::profile::Profile;
 use proto::config::ClusterConfig;
-use proto::dcs::{ClusterView, MemberRecord};
+use proto::dcs::{ClusterView, Initialize, MemberRecord, PgRole};
 use proto::ids::MemberName;
 use proto::time::WallTime;
-use serde_json::Value;
 use std::collections::BTreeMap;
 
 /// The response of each garden-agent to `GET /garden`, or why there is none. A Patroni member has no entry.
-pub type Reports = BTreeMap<MemberName, Result<Value, NoReport>>;
+pub type Reports = BTreeMap<MemberName, Result<MemberReport, NoReport>>;
 
 /// Why a request to an agent has failed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -117,15 +117,63 @@ impl Facts {
             .filter(move |(name, _)| Some(*name) != leader)
     }
 
+    /// Whether this member's agent runs beside an empty data directory. Starting it again would not help.
+    pub fn lacks_data(&self, name: &str) -> bool {
+        self.members().any(|(member, record)| {
+            member.same_standby(name)
+                && record.role.as_deref() == Some(PgRole::Uninitialized.as_str())
+                && record.state.as_deref() != Some(SILENT)
+        })
+    }
+
+    /// Whether etcd knows a created cluster, but no member has data.
+    pub fn are_all_empty(&self) -> bool {
+        matches!(self.view.initialize, Some(Initialize::System(_)))
+            && !self.view.members.is_empty()
+            && self.missing().is_empty()
+            && self
+                .members()
+                .all(|(name, _)| self.lacks_data(name.as_str()))
+    }
+
+    /// The members that may have all acknowledged commits: the last leader and its synchronous standbys.
+    pub(super) fn keepers(&self) -> Vec<&str> {
+        let sync = &self.view.sync;
+        let owner = self.view.record.as_ref().map(|entry| &entry.record.owner);
+        let leader = sync.leader.as_ref().or(owner).map(MemberName::as_str);
+        leader
+            .into_iter()
+            .chain(sync.standbys.iter().map(String::as_str))
+            .collect()
+    }
+
+    /// Those of [`Self::keepers`] whose PostgreSQL does not run.
+    pub(super) fn stopped_keepers(&self) -> Vec<&str> {
+        let runs = |name: &str| {
+            self.standbys()
+                .any(|(member, record)| member.same_standby(name) && record.is_running())
+        };
+        self.keepers()
+            .into_iter()
+            .filter(|name| !runs(name))
+            .collect()
+    }
+
+    /// Whether the members for which the cluster waits have all returned without their data.
+    pub(super) fn are_keepers_empty(&self) -> bool {
+        let stopped = self.stopped_keepers();
+        !stopped.is_empty() && stopped.iter().all(|name| self.lacks_data(name))
+    }
+
     /// The response of a member to `GET /garden`, if there is one.
-    pub fn report(&self, name: &MemberName) -> Option<&Value> {
+    pub fn report(&self, name: &MemberName) -> Option<&MemberReport> {
         self.reports.get(name)?.as_ref().ok()
     }
 
     /// Whether a standby reports that the last leader's PostgreSQL runs on without its agent, as it may after a pause.
     pub fn has_unattended_primary(&self) -> bool {
         let mut reports = self.reports.values().flatten();
-        self.leader().is_none() && reports.any(|report| report["rule"] == "race-unattended")
+        self.leader().is_none() && reports.any(|report| report.has_rule("race-unattended"))
     }
 
     /// Whether etcd may be unreachable only from the member that collected these facts. That is the
@@ -134,7 +182,7 @@ impl Facts {
         let reports = || self.reports.values().flatten();
         let isolated = reports().count() == 1 && self.view.members.len() > 1;
         self.etcd == EtcdState::Unavailable
-            && (isolated || reports().any(|report| report.get("view_revision").is_some()))
+            && (isolated || reports().any(|report| report.view_revision.is_some()))
     }
 
     /// Whether etcd has lost the keys of a cluster whose members have data: etcd was wiped, or

@@ -10,7 +10,7 @@ use proto::core::judge::election::{self, Verdict};
 use proto::core::judge::{cut_offs, forecast};
 use proto::dcs::{MemberRecord, RecordState};
 use proto::ids::MemberName;
-use proto::wal::{Lsn, Timeline, megabytes};
+use proto::wal::{Timeline, megabytes};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -142,7 +142,7 @@ fn may_synchronize(record: &MemberRecord) -> bool {
 
 /// The seconds that the quickest of these members needs for its replay backlog.
 fn replay_seconds(facts: &Facts, able: &[&MemberName]) -> u64 {
-    let reported = |name: &MemberName| facts.report(name)?.get("replay_seconds")?.as_u64();
+    let reported = |name: &MemberName| facts.report(name)?.replay_seconds;
     able.iter()
         .map(|name| reported(name).unwrap_or(0))
         .min()
@@ -247,13 +247,13 @@ fn verdicts(facts: &Facts) -> BTreeMap<MemberName, Verdict> {
     let mut view = facts.view.clone();
     view.status.optime = facts.heard.stored_optime.or(view.status.optime);
     let report = facts.leader().and_then(|leader| facts.report(leader));
-    let senders = report.and_then(|report| report.get("standby_flush_lsn")?.as_object());
+    let senders = report.and_then(|report| report.standby_flush_lsn.as_ref());
     for (name, entry) in &mut view.members {
         let own = senders
             .into_iter()
             .flatten()
             .find(|(standby, _)| name.same_standby(standby));
-        let flushed = own.and_then(|(_, lsn)| lsn.as_u64()).map(Lsn);
+        let flushed = own.map(|(_, lsn)| *lsn);
         if flushed > entry.record.position() {
             (entry.record.xlog_location, entry.record.receive_lsn) = (flushed, flushed);
         }
@@ -338,7 +338,7 @@ fn commit_level(facts: &Facts) -> String {
 fn commits_wait(facts: &Facts) -> bool {
     let view = &facts.view;
     let report = facts.leader().and_then(|leader| facts.report(leader));
-    let alone = report.is_some_and(|report| report.get("commits_without_standby").is_some());
+    let alone = report.is_some_and(|report| report.commits_without_standby.is_some());
     let local = ["off", "local", "false", "no", "0"].contains(&commit_level(facts).as_str());
     election::sync_active(view, &facts.config) && !view.sync.standbys.is_empty() && !alone && !local
 }

@@ -11,7 +11,6 @@ pub mod forecast;
 pub mod local;
 mod planned;
 pub mod problems;
-pub mod progress;
 pub mod receipt;
 pub mod silence;
 pub mod tree;

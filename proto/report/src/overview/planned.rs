@@ -15,7 +15,7 @@ fn moves_on(facts: &Facts) -> bool {
         .reports
         .keys()
         .filter(|name| facts.leader().is_none_or(|leader| leader == *name));
-    let ages = names.filter_map(|name| facts.report(name)?.get("rule_seconds")?.as_i64());
+    let ages = names.filter_map(|name| facts.report(name)?.rule_seconds);
     ages.min()
         .is_none_or(|seconds| seconds < SETTLING_MS / 1000)
 }
@@ -49,11 +49,11 @@ pub(super) fn change(facts: &Facts, has_successor: bool) -> Option<String> {
         let is_clean = record.state == RecordState::Released && record.final_position.is_some();
         return (is_clean && has_successor).then(|| format!("{} has handed over.", record.owner));
     };
-    let reported = |key: &str| facts.report(leader)?.get(key)?.as_str();
-    if reported("job") == Some("restart") {
+    let report = facts.report(leader)?;
+    if report.job.as_deref() == Some("restart") {
         return Some(format!("{leader} is restarting, as requested."));
     }
-    (reported("rule")?.starts_with("shutdown-") && has_successor)
+    (report.rule.as_ref()?.starts_with("shutdown-") && has_successor)
         .then(|| format!("{leader} is shutting down, as requested."))
 }
 
@@ -68,7 +68,7 @@ pub fn is_settling(facts: &Facts) -> bool {
     let last = facts.view.history.lines.last();
     let started = facts
         .report(leader)
-        .and_then(|report| report.pointer("/status/postmaster_start_time")?.as_str());
+        .and_then(|report| report.status("postmaster_start_time")?.as_str());
     let mut times = [last.and_then(|line| line.timestamp.as_deref()), started]
         .into_iter()
         .flatten()

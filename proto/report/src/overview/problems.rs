@@ -3,12 +3,12 @@
 use super::differences::{self, Kind};
 use super::receipt::State;
 use super::{EtcdState, Facts, NoReport, Severity, forecast, verdict};
+use crate::rest::MemberReport;
 use crate::rest::live::SILENT;
 use proto::config::Tags;
 use proto::core::reason::{Cause, advice, with_advice};
 use proto::dcs::MemberRecord;
 use proto::ids::MemberName;
-use serde_json::Value;
 use std::fmt;
 
 /// The decisions that members report in a paused cluster. The pause is shown once for the cluster,
@@ -86,7 +86,7 @@ pub(super) fn all(facts: &Facts, changes: bool) -> Vec<Problem> {
     all.extend(
         differences::all(facts)
             .iter()
-            .filter(|one| one.kind != Kind::LocalSlot)
+            .filter(|one| !matches!(one.kind, Kind::LocalSlot | Kind::Unchecked))
             .map(|one| Problem::new(&one.text, None)),
     );
     all.extend(defects(facts));
@@ -146,7 +146,7 @@ pub fn notes(facts: &Facts) -> Vec<Problem> {
 fn of_cluster(facts: &Facts) -> Vec<Problem> {
     let (scope, mut found) = (&facts.scope, Vec::new());
     let mut reports = facts.reports.values().flatten();
-    let moving = reports.any(|report| report.get("rule").is_some_and(|rule| rule == "lives-in-v2"));
+    let moving = reports.any(|report| report.has_rule("lives-in-v2"));
     if facts.config.pause && moving {
         found.push(Problem::new(
             "the cluster is paused while it moves out of etcd's v2 store",
@@ -194,10 +194,7 @@ pub fn unknown_cluster(facts: &Facts) -> Option<Problem> {
 /// `synchronous_mode_strict` requires them; or they stream, but confirm nothing.
 pub fn commits_blocked(facts: &Facts) -> Option<Problem> {
     too_few_standbys(facts).or_else(|| {
-        let seconds = facts
-            .report(facts.leader()?)?
-            .get("commits_wait_seconds")?
-            .as_u64()?;
+        let seconds = facts.report(facts.leader()?)?.commits_wait_seconds?;
         let fact = format!("commits have waited {seconds} s for the synchronous standbys");
         let action = match facts.view.sync.standbys.is_empty() {
             true => {
@@ -263,7 +260,7 @@ pub fn missing_members(facts: &Facts) -> Vec<Problem> {
 /// A gap in the WAL archive. All members report the same, but the leader knows first when it is closed.
 pub fn archive_gap(facts: &Facts) -> Option<Problem> {
     let mut names = facts.leader().into_iter().chain(facts.reports.keys());
-    let fact = names.find_map(|name| facts.report(name)?.get("archive_gap")?.as_str())?;
+    let fact = names.find_map(|name| facts.report(name)?.archive_gap.as_deref())?;
     let action = format!(
         "If the gap remains, take a new backup, and then run `gardenctl flush {} archive-gap`",
         facts.scope
@@ -312,8 +309,8 @@ pub fn defects(facts: &Facts) -> Vec<Problem> {
 }
 
 /// Whether a member says that it cannot use etcd.
-pub fn lacks_etcd(report: &Value) -> bool {
-    let rule = report.get("rule").and_then(Value::as_str);
+pub fn lacks_etcd(report: &MemberReport) -> bool {
+    let rule = report.rule.as_deref();
     rule.is_some_and(|rule| ["failsafe", "leading-blind", "following-blind"].contains(&rule))
 }
 
@@ -352,8 +349,8 @@ pub fn machine(facts: &Facts, name: &MemberName, record: &MemberRecord) -> Optio
     Some(Problem::new(&trouble.to_string(), Some(&action)).critical_if(trouble.is_outage()))
 }
 
-fn commits_alone(report: &Value) -> Option<Problem> {
-    report.get("commits_without_standby")?;
+fn commits_alone(report: &MemberReport) -> Option<Problem> {
+    report.commits_without_standby?;
     let fact =
         "commits are acknowledged without a synchronous standby, so a failover could lose them";
     Some(Problem::new(fact, None))
@@ -368,43 +365,43 @@ pub fn no_report(scope: &str, name: &MemberName, why: &NoReport) -> Problem {
 }
 
 /// The last decision of a member, if it needs an operator.
-fn last_decision(facts: &Facts, name: &MemberName, report: &Value) -> Option<Problem> {
-    let rule = report.get("rule").and_then(Value::as_str)?;
+fn last_decision(facts: &Facts, name: &MemberName, report: &MemberReport) -> Option<Problem> {
+    let rule = report.rule.as_deref()?;
     // An outage of etcd is one problem, not one for each member.
-    if facts.etcd == EtcdState::Unavailable && lacks_etcd(report) && report.get("cause").is_none() {
+    if facts.etcd == EtcdState::Unavailable && lacks_etcd(report) && report.cause.is_none() {
         return None;
     }
     let (reason, action) = decision(&facts.scope, name, report)?;
-    let of_pause = PAUSED.contains(&rule) && report.get("cause").is_none();
+    let of_pause = PAUSED.contains(&rule) && report.cause.is_none();
     if let Some(action) = action.filter(|_| !of_pause) {
         return Some(Problem::new(reason, Some(&action)));
     }
     // Report the last failure even while the operation is running again, because a retry may start
     // at once and would hide the failure.
-    report.get("job")?;
-    let failure = report.get("failure")?.as_str()?;
+    report.job.as_ref()?;
+    let failure = report.failure.as_deref()?;
     let fact = format!("{reason}; before that, {failure}");
     Some(Problem::new(&fact, None))
 }
 
 /// Replay is paused on a standby. The standby still streams, so nothing else shows that its data is stale.
-pub fn replay_paused(report: &Value) -> Option<Problem> {
-    let paused = report.pointer("/status/xlog/paused")?.as_bool()?;
+pub fn replay_paused(report: &MemberReport) -> Option<Problem> {
+    let paused = report.status("xlog")?.get("paused")?.as_bool()?;
     let action =
         "The agent resumes it unless the cluster is paused; PostgreSQL's log gives the cause";
     paused.then(|| Problem::new("WAL replay is paused", Some(action)))
 }
 
 /// A member cannot archive its WAL.
-pub fn archive(report: &Value) -> Option<Problem> {
-    let fact = report.get("archiving")?.as_str()?;
+pub fn archive(report: &MemberReport) -> Option<Problem> {
+    let fact = report.archiving.as_deref()?;
     Some(Problem::new(fact, Some(Cause::ArchiveBacklog.advice())))
 }
 
 /// Reports that a member could not reload its configuration files. The error would otherwise go
 /// unnoticed until the agent fails to restart.
-pub fn not_reloaded(scope: &str, name: &MemberName, report: &Value) -> Option<Problem> {
-    let why = report.get("not_reloaded")?.as_str()?;
+pub fn not_reloaded(scope: &str, name: &MemberName, report: &MemberReport) -> Option<Problem> {
+    let why = report.not_reloaded.as_deref()?;
     let fact = format!(
         "its configuration was not reloaded, and its agent could not be started with it: {why}"
     );
@@ -416,10 +413,12 @@ pub fn not_reloaded(scope: &str, name: &MemberName, report: &Value) -> Option<Pr
 pub fn decision<'r>(
     scope: &str,
     name: &MemberName,
-    report: &'r Value,
+    report: &'r MemberReport,
 ) -> Option<(&'r str, Option<String>)> {
-    let text = |key: &str| report.get(key).and_then(Value::as_str);
-    let reason = text("reason").filter(|reason| !reason.is_empty())?;
-    let known = || advice(text("rule")?, None, scope, name.as_str());
-    Some((reason, text("advice").map(str::to_owned).or_else(known)))
+    let reason = report
+        .reason
+        .as_deref()
+        .filter(|reason| !reason.is_empty())?;
+    let known = || advice(report.rule.as_deref()?, None, scope, name.as_str());
+    Some((reason, report.advice.clone().or_else(known)))
 }

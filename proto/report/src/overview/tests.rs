@@ -1,4 +1,5 @@
 use super::*;
+use crate::rest::MemberReport;
 use crate::rest::fixture::{self, NOW, object};
 use crate::rest::live;
 use proto::config::ClusterConfig;
@@ -111,7 +112,9 @@ fn a_primary_without_its_agent_must_be_stopped_before_a_failover() {
     assert_eq!(needs_stop(&facts), (false, false));
     let reason = proto::core::Reason::Unattended { leader: "a".into() };
     let report = json!({"rule": reason.rule()});
-    facts.reports.insert("b".into(), Ok(report));
+    facts
+        .reports
+        .insert("b".into(), Ok(MemberReport::parse(&report)));
     assert_eq!(needs_stop(&facts), (true, true));
 }
 
@@ -147,7 +150,9 @@ fn work_names_the_switchover_the_schedules_and_the_jobs() {
     let mut facts = cluster(&json!({"failover": {"leader": "a", "member": "b"},
         "members/b": {"scheduled_restart": {"schedule": "2030-01-01T00:00:00+00:00"}}}));
     let report = json!({"job": "clone", "progress": {"kind": "clone", "done_bytes": 5}});
-    facts.reports.insert("c".into(), Ok(report));
+    facts
+        .reports
+        .insert("c".into(), Ok(MemberReport::parse(&report)));
     let work = Overview::of(&facts).work;
     let kinds: Vec<_> = work
         .iter()
@@ -233,7 +238,9 @@ fn a_newer_sample_of_the_leader_does_not_make_standbys_lag() {
             sample.wal_senders[0].flush_lsn = proto::wal::Lsn(flushed);
         });
         let report = json!({"standby_flush_lsn": live::standby_flush_lsn(&leader)});
-        facts.reports.insert("a".into(), Ok(report));
+        facts
+            .reports
+            .insert("a".into(), Ok(MemberReport::parse(&report)));
         assert_eq!(Forecast::of(&facts).is_ready(), Some(ready));
     }
 }
@@ -242,11 +249,13 @@ fn a_newer_sample_of_the_leader_does_not_make_standbys_lag() {
 fn the_forecast_is_unknown_if_other_members_may_reach_etcd() {
     let mut facts = cluster(&json!({}));
     facts.etcd = EtcdState::Unavailable;
-    facts.reports.insert("b".into(), Ok(json!({})));
+    facts
+        .reports
+        .insert("b".into(), Ok(MemberReport::default()));
     for (report, ready) in [
-        (Ok(json!({"view_revision": 7})), None),
+        (Ok(MemberReport::parse(&json!({"view_revision": 7}))), None),
         (Err(NoReport::default()), None),
-        (Ok(json!({})), Some(false)),
+        (Ok(MemberReport::default()), Some(false)),
     ] {
         facts.reports.insert("a".into(), report);
         assert_eq!(Forecast::of(&facts).is_ready(), ready);
@@ -299,7 +308,9 @@ fn a_planned_change_that_is_stuck_is_critical() {
     for (seconds, severity) in [(1, Severity::Warning), (60, Severity::Critical)] {
         facts.reports.insert(
             "a".into(),
-            Ok(json!({"job": "restart", "rule_seconds": seconds})),
+            Ok(MemberReport::parse(
+                &json!({"job": "restart", "rule_seconds": seconds}),
+            )),
         );
         assert_eq!(Overview::of(&facts).severity, severity);
     }
@@ -327,4 +338,20 @@ fn the_forecast_advises_no_other_failover_than_the_way_out() {
             [wanted; 2]
         );
     }
+}
+
+#[test]
+fn a_leader_that_has_returned_empty_is_not_called_lost() {
+    let empty = json!({"state": "stopped", "role": "uninitialized", "xlog_location": null});
+    let behind = json!({"receive_lsn": 1, "replay_lsn": 1});
+    let facts = cluster(
+        &json!({"leader": null, "sync": {"leader": "a"}, "members/a": empty, "members/b": behind, "members/c": null}),
+    );
+    let line = verdict::failover_line(&facts);
+    assert!(
+        line.contains("of a is empty") && line.contains("--candidate b"),
+        "{line}"
+    );
+    let way_out = WayOut::of(&facts).expect("nobody leads").text(&facts);
+    assert!(way_out.ends_with("commits may be lost"), "{way_out}");
 }

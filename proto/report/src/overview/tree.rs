@@ -125,10 +125,8 @@ fn node(facts: &Facts, row: MemberRow, record: &MemberRecord, problems: &[Proble
         WalCell::At { lsn, .. } => Some(facts.view.status.optime?.bytes_ahead_of(lsn)),
         WalCell::Leader | WalCell::Unknown => None,
     };
-    let reported = |key: &str| {
-        let text = facts.report(name)?.get(key)?.as_str()?;
-        (!text.is_empty()).then(|| text.to_owned())
-    };
+    let report = facts.report(name);
+    let filled = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
     let tag = |(key, value): (&String, &Value)| {
         let text = value.as_str().map(str::to_owned);
         (key.clone(), text.unwrap_or_else(|| value.to_string()))
@@ -147,8 +145,8 @@ fn node(facts: &Facts, row: MemberRow, record: &MemberRecord, problems: &[Proble
         pending_restart: row.pending_restart,
         tags: row.tags.iter().map(tag).collect(),
         place: place(facts, name, record),
-        reason: reported("reason"),
-        rule: reported("rule"),
+        reason: report.and_then(|report| filled(&report.reason)),
+        rule: report.and_then(|report| filled(&report.rule)),
         state: row.state,
         host: row.host,
         site: row.site,

@@ -153,6 +153,22 @@ fn remedy(facts: &Facts, blocker: Blocker) -> String {
         {
             String::from("Wait until the cluster has been created")
         }
+        Blocker::NoStandby | Blocker::NoCandidate if facts.are_all_empty() => {
+            format!("No member has data, so {}", WayOut::BeginAgain.text(facts))
+        }
+        Blocker::NoStandby | Blocker::NoCandidate if facts.are_keepers_empty() => {
+            let action = match advised(facts) {
+                Some(best) => format!(
+                    "run {}; the last commits may be lost",
+                    by_hand(facts, &best)
+                ),
+                None => String::from("start a member that has the data"),
+            };
+            format!(
+                "The data directory of {} is empty. Mount its disk, or else {action}",
+                facts.stopped_keepers().join(" and ")
+            )
+        }
         Blocker::NoStandby | Blocker::NoCandidate => {
             let by_hand = advised(facts).map(|best| {
                 let command = by_hand(facts, &best);
@@ -313,19 +329,13 @@ fn most_advanced<'f>(facts: &Facts, names: Vec<&'f MemberName>) -> Option<&'f Me
 /// Names the members that may have all acknowledged commits: the last leader and those of its synchronous
 /// standbys that do not run. `None` if all of them run.
 fn with_all_commits(facts: &Facts) -> Option<String> {
-    let sync = &facts.view.sync;
-    let owner = facts.view.record.as_ref().map(|entry| &entry.record.owner);
-    let leader = sync.leader.as_ref().or(owner);
-    let mut names: Vec<&str> = leader.into_iter().map(MemberName::as_str).collect();
-    let runs = |name: &str| {
-        facts
-            .standbys()
-            .any(|(member, record)| member.same_standby(name) && record.is_running())
-    };
-    names.extend(sync.standbys.iter().map(String::as_str));
-    names.retain(|name| !runs(name));
+    let mut names = facts.stopped_keepers();
+    names.retain(|name| !facts.lacks_data(name));
     match names.as_slice() {
-        [] => leader.is_none().then(|| String::from("the last leader")),
+        [] => facts
+            .keepers()
+            .is_empty()
+            .then(|| String::from("the last leader")),
         names => Some(names.join(" or ")),
     }
 }

@@ -1,9 +1,11 @@
 //! The one step that restores writes in a cluster without a primary, and what it may lose.
 
 use super::{EtcdState, Facts};
+use crate::rest::MemberReport;
 use crate::rest::live::SILENT;
 use proto::config::Tags;
 use proto::core::judge::{confirmed, election, failsafe, tenure};
+use proto::core::reason::Cause;
 use proto::dcs::{MemberRecord, Trouble};
 use proto::ids::MemberName;
 
@@ -25,6 +27,8 @@ pub enum WayOut {
     Resume,
     /// No member that could be promoted runs.
     StartMember,
+    /// All data directories are empty, but etcd still knows the cluster.
+    BeginAgain,
     /// etcd is unavailable or full.
     RepairEtcd,
     /// `/record` cannot be read.
@@ -67,6 +71,7 @@ impl WayOut {
             None if facts.config.pause && facts.members().any(|(_, record)| works(record)) => {
                 Self::Resume
             }
+            None if facts.are_all_empty() => Self::BeginAgain,
             None => Self::StartMember,
             Some((name, record)) if is_tagged(record) => Self::RemoveTag(name.clone()),
             Some((name, record)) => Self::Failover {
@@ -112,6 +117,9 @@ impl WayOut {
                     false if facts.config.pause => String::from(
                         "Acknowledged commits may be lost, and the cluster stays paused",
                     ),
+                    false if facts.are_keepers_empty() => {
+                        String::from("Acknowledged commits may be lost")
+                    }
                     false => String::from(
                         "Acknowledged commits may be lost; starting the lost members instead avoids that",
                     ),
@@ -129,6 +137,9 @@ impl WayOut {
             ),
             Self::StartMember => String::from(
                 "start or repair a member that has the data, because none can be promoted now. If all are lost, restore a backup",
+            ),
+            Self::BeginAgain => format!(
+                "mount the disks with the data, or restore a backup. To begin again with an empty database, run `gardenctl remove {scope}`"
             ),
             Self::RepairEtcd => String::from(
                 "repair etcd, as `gardenctl doctor` shows. If it still has its data, the members then elect a leader, and no synchronous commit is lost",
@@ -157,10 +168,7 @@ fn is_complete(facts: &Facts, name: &MemberName, record: &MemberRecord) -> bool 
             && its.timeline == record.timeline
             && its.position() <= record.position()
     };
-    let doubts = |report: &serde_json::Value| {
-        report.get("cause").and_then(|cause| cause.as_str())
-            == Some(proto::core::reason::Cause::NotLastPrimary.id())
-    };
+    let doubts = |report: &MemberReport| report.has_cause(Cause::NotLastPrimary);
     let position = record.position().unwrap_or_default();
     election::sync_active(view, config)
         && confirmed::missing(view, config, record.timeline, position).is_none()

@@ -1,7 +1,7 @@
 //! The running and scheduled operations of a cluster, such as switchovers, restarts and clones.
 
 use super::Facts;
-use super::progress::Progress;
+use crate::rest::progress::Progress;
 use proto::dcs::FailoverRecord;
 use proto::ids::MemberName;
 
@@ -48,13 +48,13 @@ pub(super) fn all(facts: &Facts) -> Vec<Work> {
     }
     for (name, record) in facts.members() {
         let report = facts.report(name);
-        let progress = report.and_then(Progress::of);
-        let job = || Some(report?.get("job")?.as_str()?.to_owned());
+        let progress = report.and_then(|report| report.progress.clone());
+        let job = || report?.job.clone();
         if let Some(text) = progress.as_ref().map(Progress::to_string).or_else(job) {
             let job = work(WorkKind::Job, name, text);
             all.push(Work { progress, ..job });
         }
-        if let Some(text) = report.and_then(|report| report.get("preparation")?.as_str()) {
+        if let Some(text) = report.and_then(|report| report.preparation.as_deref()) {
             all.push(work(
                 WorkKind::Job,
                 name,

@@ -96,10 +96,10 @@ pub fn refresh(view: &mut ClusterView, answers: &BTreeMap<MemberName, Answer>) -
 
 /// The field `standby_flush_lsn` of `GET /garden`: the WAL position, in bytes, that each connected standby has flushed,
 /// by `application_name`. `None` if no standby has reported a position.
-pub fn standby_flush_lsn(published: &Published) -> Option<BTreeMap<&str, u64>> {
+pub fn standby_flush_lsn(published: &Published) -> Option<BTreeMap<String, Lsn>> {
     let senders = sample(published)?.wal_senders.iter();
-    let flushed: BTreeMap<&str, u64> = senders
-        .filter_map(|s| Some((s.application_name.as_str(), s.flush_lsn.some()?.0)))
+    let flushed: BTreeMap<String, Lsn> = senders
+        .filter_map(|s| Some((s.application_name.clone(), s.flush_lsn.some()?)))
         .collect();
     (!flushed.is_empty()).then_some(flushed)
 }

@@ -14,8 +14,10 @@ pub mod handover;
 pub mod health;
 pub mod json;
 pub mod live;
+pub mod member;
 pub mod preflight;
 pub mod profile;
+pub mod progress;
 mod query;
 pub mod records;
 pub mod replay;
@@ -26,6 +28,7 @@ pub mod status;
 
 pub use cluster::cluster_document;
 pub use handover::{HandoverKind, HandoverRequest};
+pub use member::MemberReport;
 pub use query::Query;
 pub use requests::{Reply, RestartBody};
 pub use status::{shown_role, shown_state, status_document};

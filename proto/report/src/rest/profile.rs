@@ -25,6 +25,10 @@ pub struct Profile {
     pub unlogged_tables: BTreeSet<String>,
     /// How many databases could not be examined.
     pub unchecked_databases: usize,
+    /// For how many of those there was no time. A request with `max_age` continues with them.
+    pub pending_databases: usize,
+    /// The parameters in the files that no loaded library defines, such as `app.jwt_secret`. An older agent sends none.
+    pub custom_settings: Option<BTreeMap<String, Setting>>,
 }
 
 impl Profile {
@@ -46,41 +50,4 @@ pub struct Setting {
     /// The next restart changes it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub pending: bool,
-}
-
-/// A replication slot as `GET /garden` shows it. An older agent sends only the first four fields.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub struct Slot {
-    /// The slot's name.
-    pub name: String,
-    /// A consumer is connected.
-    pub active: bool,
-    /// The slot has been invalidated.
-    pub lost: bool,
-    /// The WAL that it retains.
-    pub kept_bytes: Option<u64>,
-    /// It is a logical slot.
-    pub logical: bool,
-    /// PostgreSQL synchronizes it to the standbys.
-    pub failover: bool,
-    temporary: bool,
-    owner: Option<String>,
-}
-
-impl Slot {
-    /// The slots in a response to `GET /garden`; `None` if the member has not reported them.
-    pub fn all(report: &serde_json::Value) -> Option<Vec<Self>> {
-        Vec::deserialize(report.get("slots")?).ok()
-    }
-
-    /// Whether it has this [`Owner`](proto::core::judge::slots::Owner).
-    pub fn belongs_to(&self, owner: &str) -> bool {
-        self.owner.as_deref() == Some(owner)
-    }
-
-    /// Whether a consumer could continue with it.
-    pub fn is_usable(&self) -> bool {
-        !self.lost && !self.temporary
-    }
 }

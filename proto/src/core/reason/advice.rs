@@ -19,7 +19,8 @@ pub const ABOUT_RULES: &[(&str, &str)] = &[
     ),
     (
         "foreign-system",
-        "After pg_upgrade, run `gardenctl adopt-upgrade` on the last leader and give the standbys empty data directories. \
+        "If this is a new member, move away the directory that the package's initdb has made. \
+         After pg_upgrade, run `gardenctl adopt-upgrade` on the last leader and give the standbys empty data directories. \
          Otherwise correct `scope` or `postgresql.data_dir` in the file of this member",
     ),
     (
@@ -148,7 +149,8 @@ pub const ABOUT_RULES: &[(&str, &str)] = &[
     ),
     (
         "diverged",
-        "Back up any data that only this member has. Then run `gardenctl reinit {scope} {member}`, which replaces its data with a new clone",
+        "Back up any data that only this member has. Then run `gardenctl reinit {scope} {member}`, which replaces its data with a new clone. \
+         If `postgresql.use_pg_rewind` is off, setting it to true may be enough",
     ),
 ];
 

@@ -230,7 +230,7 @@ reasons! {
     StepAside { trouble: String, lasted: Duration, candidate: MemberName } = "step-aside", "{trouble} (this has lasted {lasted}): requesting a failover to {candidate}";
     /// PostgreSQL cannot finish its shutdown or start for a failover, so it is killed. Another member takes over.
     HandoverKill = "handover-kill", "PostgreSQL does not shut down cleanly: killing it and releasing the leader lock";
-    /// The leader cannot renew its lease: etcd is unreachable or has lost the lease, or the agent has stalled or was restarted. PostgreSQL is stopped, or stays stopped, before another member can lead. If the synchronous standbys are unreachable too, that is before the lease ends.
+    /// The leader cannot renew its lease, because etcd or the agent has failed. PostgreSQL is stopped, or stays stopped, before another member can lead. If the synchronous standbys are unreachable too, that is before the lease ends.
     LeaseSpent = "lease-spent", "demoted self because DCS is not accessible and I was a leader, or because the leader lease could not be renewed for another reason";
     /// Another member leads, so this PostgreSQL must not take writes.
     LostLock { leader: String } = "lost-lock", "demoting self because {leader} holds the leader lock";
@@ -253,7 +253,7 @@ reasons! {
     ClaimAsCandidate = "race-candidate", "trying to acquire the leader lock: named as the candidate";
     /// There is no leader, and another member has more WAL or is preferred. Or this member lags too far, has diverged, is on an old timeline, or waits for a response or for the recovery of the last leader.
     NotBest { verdict: Verdict } = "race-not-best", "following a different leader because {verdict}";
-    /// There is no leader, and this member must not be promoted because of a tag, the watchdog, the guardian, a promotion that has just failed, a failsafe grant, a refused login, a deleted `/record`, another agent with the same name, or an etcd that has lost its data or was restored.
+    /// There is no leader, and this member must not be promoted, for example because of a tag, the watchdog or an etcd that has lost data. The message names the cause.
     NotAllowed { why: String; cause } = "race-not-allowed", "following a different leader because I am not allowed to promote ({why})";
     /// A switchover or failover names another member, which takes over.
     LeaveToCandidate { candidate: MemberName } = "race-leave", "leaving the leader lock to {candidate}, the candidate of the switchover or failover";
@@ -276,7 +276,7 @@ reasons! {
     RestartForTimeline { leader: MemberName } = "restart-timeline", "restarting to follow {leader} to its new timeline";
     /// The standby restarts to load logical slots that it has copied from the leader.
     CopySlots { leader: MemberName, slots: String } = "copy-slots", "restarting to copy logical slots from {leader}: {slots}";
-    /// Before it streams, the standby makes sure that it has no WAL which the leader lacks. In a switchover, the standby first waits for the candidate to take over. A diverged standby waits for the next attempt to rewind or reinitialize it.
+    /// Before streaming, the standby checks that the leader has all its WAL. In a switchover, the standby first waits for the candidate to take over. A diverged standby waits for the next attempt to rewind or reinitialize it.
     CheckLineage { leader: MemberName } = "check-lineage", "waiting to follow {leader}: a timeline check, pg_rewind or reinitialization is pending";
     /// The leader refuses the login with which a standby compares timelines and streams. PostgreSQL runs without a stream meanwhile.
     WaitLogin { leader: MemberName, why: String } = "wait-login", "not streaming, because this member cannot log in to {leader}: {why}";

@@ -4,8 +4,8 @@ mod slots;
 
 pub use slots::slots;
 
-use super::notes::Notes;
-use super::{Agent, Level, Patient};
+use super::Patient;
+use super::notes::{Concern, Notes};
 use garden_report::overview::problems;
 use proto::config::SyncMode;
 use proto::ids::MemberName;
@@ -15,39 +15,20 @@ use proto::wal::megabytes;
 pub fn streams(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "replication";
     let cluster = patient.cluster;
-    for (name, agent) in &patient.agents {
-        if let Agent::Answers(documents) = agent
-            && let Some(trouble) = problems::replay_paused(&documents.garden)
-        {
+    let reports = patient.reports();
+    for (name, report) in reports.members {
+        if let Some(trouble) = problems::replay_paused(report) {
             notes.warn(CHECK, format!("{name}: {trouble}"));
         }
     }
     if cluster.leader().is_none() {
-        return notes.add(CHECK, Level::Unchecked, "there is no leader to stream from");
+        return notes.add(
+            CHECK,
+            Concern::Unchecked,
+            "there is no leader to stream from",
+        );
     }
-    if let (Some(_), Some((name, record))) =
-        (&cluster.config.standby_cluster, cluster.leader_member())
-        && record.is_running()
-    {
-        let expects_stream = cluster
-            .config
-            .standby_cluster
-            .as_ref()
-            .is_some_and(|source| source.host.is_some());
-        match (record.replication_state.as_deref(), patient.trouble(name)) {
-            (state, why) if state.is_none() || (expects_stream && state != Some("streaming")) => {
-                let why = why.unwrap_or_else(|| format!("check standby_cluster and the link to the source; `gardenctl explain {name}` says more"));
-                notes.fail(
-                    CHECK,
-                    format!(
-                        "the standby leader {name} does not stream from the source cluster: {why}"
-                    ),
-                );
-            }
-            (_, Some(why)) => notes.warn(CHECK, format!("the standby leader {name}: {why}")),
-            (_, None) => {}
-        }
-    }
+    standby_leader(patient, notes, CHECK);
     let written = cluster.view.status.optime.unwrap_or_default();
     for (name, record) in cluster.standbys().filter(|(_, record)| record.is_running()) {
         match record.replication_state.as_deref() {
@@ -77,10 +58,39 @@ pub fn streams(patient: &Patient<'_>, notes: &mut Notes) {
             );
         }
     }
-    notes.else_ok(
+    notes.else_pass(
         CHECK,
+        patient.statuses().evidence,
         "all running standbys stream and are close to the leader",
     );
+}
+
+/// Whether the leader of a standby cluster receives WAL.
+fn standby_leader(patient: &Patient<'_>, notes: &mut Notes, check: &'static str) {
+    let cluster = patient.cluster;
+    if let (Some(_), Some((name, record))) =
+        (&cluster.config.standby_cluster, cluster.leader_member())
+        && record.is_running()
+    {
+        let expects_stream = cluster
+            .config
+            .standby_cluster
+            .as_ref()
+            .is_some_and(|source| source.host.is_some());
+        match (record.replication_state.as_deref(), patient.trouble(name)) {
+            (state, why) if state.is_none() || (expects_stream && state != Some("streaming")) => {
+                let why = why.unwrap_or_else(|| format!("check standby_cluster and the link to the source; `gardenctl explain {name}` says more"));
+                notes.fail(
+                    check,
+                    format!(
+                        "the standby leader {name} does not stream from the source cluster: {why}"
+                    ),
+                );
+            }
+            (_, Some(why)) => notes.warn(check, format!("the standby leader {name}: {why}")),
+            (_, None) => {}
+        }
+    }
 }
 
 /// The reason that a member reports for not streaming, with advice.
@@ -95,14 +105,12 @@ pub fn synchronous(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "synchronous commits";
     let (view, config) = (&patient.cluster.view, &patient.cluster.config);
     if config.synchronous_mode == SyncMode::Off {
-        return notes.add(
-            CHECK,
-            Level::Ok,
+        return notes.pass(CHECK, patient.keys(),
             "off: a failover may lose the last commits. `gardenctl doctor --commits` measures what synchronous commits would cost",
         );
     }
     let sync = &view.sync;
-    if let Some(problem) = problems::commits_blocked(&patient.cluster.facts()) {
+    if let Some(problem) = problems::commits_blocked(&patient.facts()) {
         notes.fail(CHECK, problem.text);
     } else if sync.standbys.is_empty() && patient.cluster.leader().is_some() {
         notes.warn(
@@ -129,8 +137,9 @@ pub fn synchronous(patient: &Patient<'_>, notes: &mut Notes) {
         }
     }
     across_sites(patient, notes, CHECK);
-    notes.else_ok(
+    notes.else_pass(
         CHECK,
+        patient.statuses().evidence,
         format!("commits wait for {}", sync.standbys.join(", ")),
     );
 }
@@ -174,12 +183,8 @@ fn across_sites(patient: &Patient<'_>, notes: &mut Notes, check: &'static str) {
 /// by setting `recovery_target_timeline` to a number.
 pub fn timeline_in_archive(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "WAL archive";
-    let bound = patient.agents.iter().find_map(|(member, agent)| {
-        let Agent::Answers(documents) = agent else {
-            return None;
-        };
-        Some((member, documents.garden.get("target_timeline")?.as_u64()?))
-    });
+    let mut reports = patient.reports().members.into_iter();
+    let bound = reports.find_map(|(member, report)| Some((member, report.target_timeline?)));
     match bound {
         Some((member, timeline)) => notes.warn(
             CHECK,
@@ -189,21 +194,20 @@ pub fn timeline_in_archive(patient: &Patient<'_>, notes: &mut Notes) {
                  `gardenctl switchover` begins a new timeline"
             ),
         ),
-        None => notes.add(CHECK, Level::Ok, "no standby reports an archived timeline that no leader created"),
+        None => notes.pass(CHECK, patient.slots().evidence, "no standby reports an archived timeline that no leader created"),
     }
 }
 
 /// Reports failures of WAL archiving, because unarchived WAL accumulates until the disk is full.
 pub fn archive(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "archive";
-    for (name, agent) in &patient.agents {
-        if let Agent::Answers(documents) = agent
-            && let Some(trouble) = problems::archive(&documents.garden)
-        {
+    let reports = patient.reports();
+    for (name, report) in reports.members {
+        if let Some(trouble) = problems::archive(report) {
             notes.warn(CHECK, format!("{name}: {trouble}"));
         }
     }
-    let facts = patient.cluster.facts();
+    let facts = patient.facts();
     if let Some(gap) = problems::archive_gap(&facts) {
         notes.fail(CHECK, gap.text);
     }
@@ -213,10 +217,25 @@ pub fn archive(patient: &Patient<'_>, notes: &mut Notes) {
             .get(*name)
             .is_some_and(|profile| !profile.archives)
     });
-    match (idle, facts.profiles.iter().find(|(_, profile)| profile.archives)) {
-(Some(leader), Some((other, _))) => notes.fail(CHECK, format!("the leader {leader} archives no WAL, although {other} would. Set archive_mode and archive_command for all \
-                 members with `gardenctl edit-config`, run `gardenctl roll`, and take a new backup")),
-(Some(_), None) => notes.else_ok(CHECK, "WAL archiving is off on all members"),
-(None, _) => notes.else_ok(CHECK, "no member reports a failure of WAL archiving"),
-}
+    let profiles = patient.profiles();
+    let evidence = profiles.evidence.and(reports.evidence);
+    let archiver = profiles
+        .members
+        .iter()
+        .find(|(_, profile)| profile.archives);
+    match (idle, archiver) {
+        (Some(leader), Some((other, _))) => {
+            let text = format!(
+                "the leader {leader} archives no WAL, although {other} would. Set archive_mode and archive_command for all \
+                 members with `gardenctl edit-config`, run `gardenctl roll`, and take a new backup"
+            );
+            notes.fail(CHECK, text);
+        }
+        (Some(_), None) => notes.else_pass(CHECK, evidence, "WAL archiving is off on all members"),
+        (None, _) => notes.else_pass(
+            CHECK,
+            evidence,
+            "no member reports a failure of WAL archiving",
+        ),
+    }
 }

@@ -1,9 +1,9 @@
 //! Replication slots that fill a disk, or that a failover would lose.
 
+use super::super::Patient;
 use super::super::notes::Notes;
-use super::super::{Agent, Patient};
-
-use garden_report::rest::profile::Slot;
+use garden_report::rest::member::Slot;
+use proto::core::judge::slots::Owner;
 use proto::ids::MemberName;
 use proto::wal::megabytes;
 
@@ -12,27 +12,24 @@ const CHECK: &str = "replication slots";
 /// An inactive slot is reported if it retains more WAL than this, the default of `max_wal_size`.
 const SLOT_BYTES_MAX: u64 = 1 << 30;
 
-/// The slots of a member; `None` if the member has not reported them.
-fn slots_of(agent: &Agent) -> Option<Vec<Slot>> {
-    let Agent::Answers(documents) = agent else {
-        return None;
-    };
-    Slot::all(&documents.garden)
-}
-
 /// Checks the slots of all members.
 pub fn slots(patient: &Patient<'_>, notes: &mut Notes) {
-    for (member, agent) in &patient.agents {
+    let received = patient.slots();
+    for (member, slots) in received.members {
         let leads = patient.cluster.leader() == Some(member);
-        for slot in slots_of(agent).into_iter().flatten() {
-            retained_wal(member, &slot, notes);
-            if slot.belongs_to("unknown") {
-                unknown(member, &slot, leads, notes);
+        for slot in slots {
+            retained_wal(member, slot, notes);
+            if slot.belongs_to(Owner::Unknown) {
+                unknown(member, slot, leads, notes);
             }
         }
     }
     without_effect(patient, notes);
-    notes.else_ok(CHECK, "no inactive slot retains much WAL");
+    notes.else_pass(
+        CHECK,
+        received.evidence,
+        "no inactive slot retains much WAL",
+    );
 }
 
 fn retained_wal(member: &MemberName, slot: &Slot, notes: &mut Notes) {
@@ -72,16 +69,10 @@ fn unknown(member: &MemberName, slot: &Slot, leads: bool, notes: &mut Notes) {
 /// Warns if `garden.manage_synchronized_standby_slots` is on but cannot work in this cluster.
 fn without_effect(patient: &Patient<'_>, notes: &mut Notes) {
     let config = &patient.cluster.config;
-    let is_old = |agent: &Agent| match agent {
-        Agent::Answers(documents) => {
-            let version = documents.status.get("server_version");
-            version
-                .and_then(|v| v.as_u64())
-                .is_some_and(|v| v < 170_000)
-        }
-        Agent::Silent(..) => false,
-    };
-    let works = config.use_slots && !patient.agents.values().any(is_old);
+    let statuses = patient.statuses().members.into_values();
+    let mut versions =
+        statuses.filter_map(|documents| documents.status.get("server_version")?.as_u64());
+    let works = config.use_slots && versions.all(|version| version >= 170_000);
     if config.native.manage_synchronized_standby_slots && !works {
         notes.warn(
             CHECK,

@@ -32,7 +32,7 @@ pub fn waldump(input: &[u8]) -> Seen {
 
 pub fn progress_line(input: &[u8]) -> Seen {
     let line = text(input);
-    let Some((done, total)) = garden_report::overview::progress::parse_line(&line) else {
+    let Some((done, total)) = garden_report::rest::progress::parse_line(&line) else {
         return Seen::Refused;
     };
     assert!(line.contains(&format!("{}/", done >> 10)) && total % 1024 == 0);

@@ -97,9 +97,6 @@ fn called_otherwise(
     if !place.ends_with(" calls") {
         return None;
     }
-    if call.contains(" on_reload ") && ours == "called" {
-        return Some("every reload for changed settings or a new source is reported");
-    }
     if call.contains("garden.history") && ours == "called" {
         return Some("the agent looks whether the archive has a timeline that no leader had");
     }

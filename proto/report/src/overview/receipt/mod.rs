@@ -11,12 +11,13 @@ mod text;
 
 use super::change::{self, Change, Entry};
 use crate::lost::Tail;
+use crate::rest::MemberReport;
 use journal::Fate;
 use proto::dcs::{ClusterView, HistoryLine};
 use proto::ids::MemberName;
 use proto::time::WallTime;
 use proto::wal::{Lsn, Timeline};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -28,7 +29,7 @@ pub struct Sources<'a> {
     /// The entries of all decision logs that could be read, in chronological order for each member.
     pub entries: &'a [Entry],
     /// `GET /garden` of each member that responded.
-    pub documents: &'a BTreeMap<MemberName, Value>,
+    pub documents: &'a BTreeMap<MemberName, MemberReport>,
 }
 
 /// Whether a change of leader has lost commits.
@@ -193,10 +194,8 @@ pub fn all(sources: &Sources<'_>) -> Vec<Receipt> {
     let listed = sources
         .documents
         .values()
-        .filter_map(|d| d.get("lost")?.as_array());
-    let mut tails: Vec<Tail> = (listed.flatten())
-        .filter_map(|tail| Tail::deserialize(tail).ok())
-        .collect();
+        .filter_map(|report| report.lost.clone());
+    let mut tails: Vec<Tail> = listed.flatten().collect();
     tails.sort_by_key(|tail| std::cmp::Reverse((tail.commits, tail.end)));
     let (mut receipts, mut before) = (Vec::new(), None);
     for line in &sources.view.history.lines {
@@ -282,7 +281,7 @@ fn old_leader(sources: &Sources<'_>, line: &HistoryLine, old: &str, tails: &[Tai
     }
     let name = MemberName::from(old);
     let document = sources.documents.get(&name);
-    let status = |key: &str| document?.get("status")?.get(key);
+    let status = |key: &str| document?.status(key);
     let text = |key: &str| status(key).and_then(Value::as_str);
     let works = text("replication_state") == Some("streaming") || text("role") == Some("primary");
     let timeline = status("timeline").and_then(Value::as_u64);
@@ -292,9 +291,7 @@ fn old_leader(sources: &Sources<'_>, line: &HistoryLine, old: &str, tails: &[Tai
         Fate::ShutDown => Basis::CleanShutdown,
         Fate::Rejoined => Basis::Rejoined,
         Fate::Untouched if is_back => Basis::Rejoined,
-        _ if is_patroni || document.is_some_and(|d| d.get("lost").is_none()) => {
-            Basis::OtherSoftware
-        }
+        _ if is_patroni || document.is_some_and(|d| d.lost.is_none()) => Basis::OtherSoftware,
         Fate::Discarded | Fate::Diverged if is_back => Basis::NoRecord,
         Fate::Diverged => Basis::Diverged,
         Fate::NotCovered if is_back => Basis::NoJournal,

@@ -42,7 +42,7 @@ fn receipts(lines: &[Line], documents: &[(&str, Value)]) -> Vec<Receipt> {
     };
     let documents = documents
         .iter()
-        .map(|(name, d)| (MemberName::from(*name), d.clone()));
+        .map(|(name, d)| (MemberName::from(*name), MemberReport::parse(d)));
     all(&Sources {
         view: &view,
         entries: &change::parse(&text.join("\n"), ""),

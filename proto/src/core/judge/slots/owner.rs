@@ -3,10 +3,10 @@
 use super::SlotInput;
 use crate::config::SlotMatcher;
 use crate::core::seen::SlotRow;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 /// Who is responsible for a slot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Owner {
     /// The agents: the slot belongs to a member, or is declared in `slots`.

@@ -1,7 +1,6 @@
 //! The progress of a clone or rewind: the field `progress` of `GET /garden`, and its text.
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use std::collections::VecDeque;
 use std::fmt;
 use std::time::Duration;
@@ -37,12 +36,6 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Reads the progress from a member's `GET /garden` response. `None` if the field is missing or
-    /// has an unknown format.
-    pub fn of(document: &Value) -> Option<Self> {
-        Self::deserialize(document.get("progress")?).ok()
-    }
-
     /// The part that is done, from 0 to 100 and rounded down. `None` without a total.
     pub fn percent(&self) -> Option<u8> {
         let part = (u128::from(self.done_bytes) * 100).checked_div(self.total_bytes?.into())?;
@@ -257,12 +250,18 @@ mod tests {
                 "kind": "clone", "done_bytes": done, "total_bytes": total, "seconds_left": left, "failure": failure,
             }});
             assert_eq!(
-                Progress::of(&document).expect("understood").to_string(),
+                crate::rest::MemberReport::parse(&document)
+                    .progress
+                    .expect("understood")
+                    .to_string(),
                 text
             );
         }
         assert_eq!(
-            Progress::of(&json!({"progress": {"kind": "new", "done_bytes": 1}})),
+            crate::rest::MemberReport::parse(
+                &json!({"progress": {"kind": "new", "done_bytes": 1}})
+            )
+            .progress,
             None
         );
     }

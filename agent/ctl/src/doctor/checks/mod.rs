@@ -19,7 +19,7 @@ const CHECKS: &[Check] = &[
     records::procedure,
     members::leader,
     members::lease,
-    members::agents,
+    super::agents::check,
     machines::health,
     machines::stalls,
     records::member_list,
@@ -58,6 +58,8 @@ pub fn all(patient: &Patient<'_>) -> Vec<Finding> {
     }
     moving::check(patient, &mut notes);
     super::versions::installed(patient, &mut notes);
-    super::coverage::correct(patient, &mut notes.0);
-    notes.0
+    notes.into_findings()
 }
+
+#[cfg(test)]
+mod tests;

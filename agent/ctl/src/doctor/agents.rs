@@ -1,0 +1,110 @@
+//! Checks of the agents themselves.
+
+use super::notes::Notes;
+use super::{Agent, Documents, Patient};
+use garden_report::overview::problems;
+use proto::core::reason::Cause;
+use proto::ids::MemberName;
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+const CHECK: &str = "agents";
+
+/// The largest clock difference, in seconds, that is not reported. A larger difference confuses
+/// operators and scheduled actions, but does not affect leases. The HTTP `Date` header has a
+/// resolution of one second.
+const CLOCK_SECONDS_MAX: i64 = 2;
+
+/// Checks that the agents respond, and that their clocks and versions match.
+pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
+    let mut versions: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    for (name, agent) in &patient.agents {
+        let documents = match agent {
+            Agent::Silent(why, cause) => {
+                // A certificate error proves that the agent is running.
+                let what = if *cause == Some(Cause::Certificate) {
+                    "renew the certificate, or correct its restapi.cafile or section ctl of the configuration"
+                } else {
+                    "start it, or see its log"
+                };
+                notes.fail(
+                    CHECK,
+                    format!("the agent of {name} does not answer ({why}): {what}"),
+                );
+                continue;
+            }
+            Agent::Answers(documents) => documents,
+        };
+        clock_and_fencing(name, documents, notes);
+        let scope = &patient.cluster.scope;
+        if let Some(report) = &documents.report
+            && let Some(trouble) = problems::not_reloaded(scope, name, report)
+        {
+            notes.warn(CHECK, format!("{name}: {trouble}"));
+        }
+        let version = version(documents);
+        versions.entry(version).or_default().push(name.as_str());
+    }
+    if versions.len() > 1 {
+        let each =
+            |(version, names): (&String, &Vec<&str>)| format!("{version} on {}", names.join(", "));
+        let list: Vec<String> = versions.iter().map(each).collect();
+        notes.pass(
+            CHECK,
+            patient.statuses().evidence,
+            format!("different versions: {}", list.join("; ")),
+        );
+    }
+    if patient.agents.is_empty() {
+        notes.fail(
+            CHECK,
+            "the cluster has no members: check its name, and start the agents",
+        );
+    }
+    notes.else_pass(
+        CHECK,
+        patient.statuses().evidence,
+        format!("all {} agents respond", patient.agents.len()),
+    );
+}
+
+fn clock_and_fencing(name: &MemberName, documents: &Documents, notes: &mut Notes) {
+    let ahead = documents.clock_ahead.unwrap_or(0);
+    if ahead.abs() > CLOCK_SECONDS_MAX {
+        let how = if ahead > 0 { "ahead of" } else { "behind" };
+        notes.warn(
+            CHECK,
+            format!(
+                "the clock of {name} is {} s {how} the local clock: check its time service",
+                ahead.abs()
+            ),
+        );
+    }
+    if documents.status.get("guardian_unfit") == Some(&Value::Bool(true)) {
+        let fact = "has failed the self-test, so that member cannot take over";
+        notes.fail(CHECK, format!("the guardian of {name} {fact}: see its log"));
+    } else if documents.status.get("watchdog_failed") == Some(&Value::Bool(true)) {
+        notes.fail(
+            CHECK,
+            format!(
+                "{name} requires a watchdog and has none, so it cannot lead: see watchdog.device"
+            ),
+        );
+    }
+}
+
+fn version(documents: &Documents) -> String {
+    let own = documents
+        .report
+        .as_ref()
+        .and_then(|report| report.version.as_ref());
+    let patroni = documents
+        .status
+        .pointer("/patroni/version")
+        .and_then(Value::as_str);
+    match (own, patroni) {
+        (Some(own), _) => format!("garden-agent {own}"),
+        (None, Some(patroni)) => format!("Patroni {patroni}"),
+        (None, None) => String::from("an unknown agent"),
+    }
+}

@@ -1,0 +1,151 @@
+//! No check passes without the data of those of whom it speaks.
+
+use super::super::{Agent, Documents, Level, Patient, Store};
+use crate::access::cluster::Cluster;
+use garden_client::etcd::{EtcdClient, EtcdMember, EtcdStatus};
+use garden_config::EtcdConfig;
+use garden_report::rest::profile::Profile;
+use garden_report::rest::{MemberReport, records};
+use proto::dcs::Keyspace;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+
+const MEMBERS: [&str; 3] = ["a", "b", "c"];
+
+/// `a` leads, and both standbys could take over.
+fn cluster() -> Cluster {
+    let member = |role| {
+        json!({"state": "running", "role": role, "timeline": 1, "xlog_location": 9, "replication_state": "streaming",
+            "garden": {"protocol": 1, "record": true, "fence": true}})
+    };
+    let keys = [
+        ("initialize", json!(7_268_616_322_854_375_442_u64)),
+        ("leader", json!("a")),
+        (
+            "config",
+            json!({"synchronous_mode": "quorum", "garden": {"poolers": [{"console": "127.0.0.1:6432", "databases": ["shop"]}]}}),
+        ),
+        (
+            "sync",
+            json!({"leader": "a", "sync_standby": "b,c", "quorum": 1}),
+        ),
+        (
+            "record",
+            json!({"v": 1, "epoch": 1, "owner": "a", "session": "s", "seq": 1, "state": "held",
+            "l_ms": 6000, "w_ms": 8000, "members": MEMBERS}),
+        ),
+        ("members/a", member("primary")),
+        ("members/b", member("replica")),
+        ("members/c", member("replica")),
+    ];
+    let text = |value: Value| value.as_str().map_or(value.to_string(), str::to_owned);
+    let texts = keys
+        .into_iter()
+        .map(|(key, value)| (key.into(), text(value).into()));
+    let config = EtcdConfig {
+        endpoints: vec!["http://127.0.0.1:1".into()],
+        ..EtcdConfig::default()
+    };
+    let etcd = EtcdClient::open(&config, Keyspace::new("/service/", "demo")).unwrap();
+    let mut cluster = Cluster::new("demo", None, records::snapshot(&texts.collect()), etcd);
+    cluster.profiles = MEMBERS.map(|name| (name.into(), Profile::default())).into();
+    cluster
+}
+
+fn agent(trouble: Option<&str>) -> Agent {
+    Agent::Answers(Box::new(Documents {
+        report: Some(MemberReport::parse(
+            &json!({"lost": [], "slots": [], "trouble": trouble}),
+        )),
+        problems: Some(Vec::new()),
+        poolers: json!([]),
+        ..Documents::default()
+    }))
+}
+
+fn patient(cluster: &Cluster) -> Patient<'_> {
+    let server = EtcdMember {
+        name: "e1".into(),
+        urls: Vec::new(),
+        is_learner: false,
+        status: Ok(EtcdStatus::default()),
+    };
+    Patient {
+        cluster,
+        store: Store {
+            servers: vec![server],
+            ..Store::default()
+        },
+        open_etcd: Vec::new(),
+        agents: MEMBERS.map(|name| (name.into(), agent(None))).into(),
+        record_renewed: Some(true),
+        notes: Vec::new(),
+        certificates: Vec::new(),
+        receipts: Vec::new(),
+    }
+}
+
+fn passed(patient: &Patient<'_>) -> BTreeSet<&'static str> {
+    let findings = super::all(patient).into_iter();
+    findings
+        .filter(|finding| finding.level == Level::Ok)
+        .map(|finding| finding.check)
+        .collect()
+}
+
+fn passed_with(cluster: &Cluster, name: &str, agent: Agent) -> BTreeSet<&'static str> {
+    let mut patient = patient(cluster);
+    patient.agents.insert(name.into(), agent);
+    passed(&patient)
+}
+
+#[tokio::test]
+async fn every_check_passes_on_the_healthy_cluster() {
+    let findings = super::all(&patient(&cluster()));
+    assert!(
+        findings.iter().all(|finding| finding.level == Level::Ok),
+        "{findings:#?}"
+    );
+    assert!(findings.iter().any(|finding| finding.check == "poolers"));
+}
+
+#[tokio::test]
+async fn beside_a_silent_member_only_the_checks_pass_that_do_not_speak_of_it() {
+    let (mut cluster, silent) = (cluster(), || Agent::Silent("timeout".into(), None));
+    let of_nobody = BTreeSet::from([
+        "local configuration",
+        "records in etcd",
+        "system identifier",
+        "access to etcd",
+    ]);
+    let of_the_leader = BTreeSet::from(["leader", "lease"]);
+    assert_eq!(passed_with(&cluster, "a", silent()), of_nobody);
+    assert_eq!(
+        passed_with(&cluster, "c", silent()),
+        &of_nobody | &of_the_leader
+    );
+    cluster.etcd_away = Some("timeout".into());
+    assert_eq!(
+        passed_with(&cluster, "a", silent()),
+        ["local configuration"].into()
+    );
+}
+
+#[tokio::test]
+async fn a_member_stays_silent_after_its_key_has_expired() {
+    let mut cluster = cluster();
+    cluster.view.status.retain_slots.push("d".into());
+    assert!(!passed(&patient(&cluster)).contains("machines"));
+}
+
+#[tokio::test]
+async fn an_unknown_value_and_an_unchecked_database_are_no_evidence() {
+    let mut cluster = cluster();
+    assert!(!passed_with(&cluster, "b", agent(Some("on_fire"))).contains("machines"));
+    cluster
+        .profiles
+        .entry("b".into())
+        .or_default()
+        .unchecked_databases = 1;
+    assert!(!passed(&patient(&cluster)).contains("next leader"));
+}

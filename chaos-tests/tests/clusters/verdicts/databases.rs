@@ -1,0 +1,128 @@
+//! Many databases, unusual names, and parameters that `pg_settings` omits.
+
+use super::{parameters, prepared, shell, start};
+use crate::doctor::reports;
+use anyhow::{Result, ensure};
+use chaos_tests::template::SUPERUSER_PASSWORD;
+use chaos_tests::{Cluster, cluster_test};
+use serde_json::json;
+
+/// Runs SQL in a database of node1. Both texts are formats for `printf`, so that they can have any encoding.
+fn psql(cluster: &Cluster, database: &str, sql: &str) -> Result<()> {
+    let leader = cluster.member(0)?;
+    let program = cluster.binaries().postgres.join("psql");
+    let script = format!(
+        "printf \"{sql}\" | PGPASSWORD={SUPERUSER_PASSWORD} {} -v ON_ERROR_STOP=1 -h 127.0.0.1 -p {} -U postgres $(printf '{database}')",
+        program.display(),
+        leader.postgres_port
+    );
+    shell(&leader.dir, &script)
+}
+
+#[test]
+fn search_path_and_custom_parameters_are_compared() {
+    cluster_test("next_custom", async {
+        let cluster = prepared(2, json!({"app.shared": "same"}))?;
+        start(&cluster).await?;
+        let sql = "SET app.jwt_secret = ''; ALTER SYSTEM SET app.jwt_secret = 'hidden'; \
+            ALTER SYSTEM SET search_path = app, public; SELECT pg_reload_conf()";
+        psql(&cluster, "postgres", sql)?;
+        let said = reports(
+            &cluster,
+            0,
+            &[("WARN", "would change: app.jwt_secret, search_path.")],
+        )
+        .await?;
+        ensure!(!said.contains("hidden"), "{said}");
+        Ok(())
+    });
+}
+
+fn with_a_name_in_latin1(encoding: &str) {
+    cluster_test("latin1", async {
+        let cluster = prepared(2, json!({"wal_level": "logical"}))?;
+        let leader = cluster.member(0)?;
+        leader
+            .edit(&json!({"bootstrap": {"initdb": [{"encoding": encoding}, {"locale": "C"}]}}))?;
+        start(&cluster).await?;
+        leader
+            .sql("CREATE DATABASE old ENCODING LATIN1 TEMPLATE template0")
+            .await?;
+        psql(&cluster, "old", r"CREATE DATABASE b\374ro")?;
+        psql(
+            &cluster,
+            r"b\374ro",
+            "SELECT pg_create_logical_replication_slot('cdc', 'pgoutput')",
+        )?;
+        ensure!(leader.ask("POST", "/garden/analyze", None).await?.status == 200);
+        let findings = [
+            ("WARN", "cdc on node1"),
+            ("SKIP", "node1: 1 of the databases"),
+            ("OK", "certificates"),
+        ];
+        reports(&cluster, 0, &findings).await?;
+        cluster.ctl_ok(&["switchover", "--force"]).await.map(drop)
+    });
+}
+
+#[test]
+fn a_name_in_another_encoding_does_not_blind_the_agent() {
+    with_a_name_in_latin1("UTF8");
+}
+
+#[test]
+fn nor_does_it_in_a_cluster_without_an_encoding() {
+    with_a_name_in_latin1("SQL_ASCII");
+}
+
+#[test]
+#[ignore = "needs 3 GB"]
+fn among_200_databases_a_missing_library_is_found_and_the_busy_one_is_prewarmed() {
+    cluster_test("many_databases", async {
+        let cluster = prepared(2, json!({"autovacuum": "off"}))?;
+        let (leader, standby) = (cluster.member(0)?, cluster.member(1)?);
+        standby.edit(&parameters(json!({"dynamic_library_path": "/nowhere"})))?;
+        start(&cluster).await?;
+        for number in 0..198 {
+            leader.sql(&format!("CREATE DATABASE d{number}")).await?;
+        }
+        psql(
+            &cluster,
+            "postgres",
+            "CREATE DATABASE shop; CREATE DATABASE zoo",
+        )?;
+        psql(
+            &cluster,
+            "zoo",
+            "CREATE FUNCTION f() RETURNS trigger LANGUAGE c AS 'tcn', 'triggered_change_notification'",
+        )?;
+        standby
+            .sql_until("SELECT count(*) FROM pg_database", "203")
+            .await?;
+        let said = reports(&cluster, 1, &[("FAIL", "if node2 led, the library tcn")]).await?;
+        ensure!(!said.contains("were not checked"), "{said}");
+        standby
+            .reconfigure(&parameters(json!({"dynamic_library_path": "$libdir"})))
+            .await?;
+        let busy = "CREATE EXTENSION pg_prewarm; CREATE EXTENSION pg_buffercache; \
+            CREATE TABLE orders (n int PRIMARY KEY); INSERT INTO orders SELECT generate_series(1, 300000)";
+        psql(&cluster, "shop", busy)?;
+        leader
+            .reconfigure(&parameters(json!({"log_connections": "on"})))
+            .await?;
+        leader.sql_until("SHOW log_connections", "on").await?;
+        let request = json!({"leader": "node1", "wait": true});
+        leader.ask("POST", "/switchover", Some(&request)).await?;
+        leader.logs("prewarmed").await?;
+        let log = leader.log_since(0);
+        let is_visit = |line: &&str| {
+            line.contains("garden-agent upkeep") && !line.contains("database=postgres")
+        };
+        let first = log.lines().find(is_visit).unwrap_or_default();
+        ensure!(
+            first.contains("database=shop") && !log.contains("prewarmed 0 "),
+            "{first}"
+        );
+        Ok(())
+    });
+}
