@@ -114,7 +114,7 @@ impl Member {
 
     /// A status of its own is optional, because scripts for earlier versions expect 1.
     fn exit_status(&self, code: u8) -> u8 {
-        let failed = code != 0 && self.memory.bootstrap.failed.is_some();
+        let failed = code != 0 && self.memory.bootstrap.failure().is_some();
         match failed && self.config.borrow().garden.bootstrap_exit_status {
             true => proto::core::decision::BOOTSTRAP_FAILED,
             false => code,

@@ -81,7 +81,7 @@ impl Member {
             preparation: self.memory.preparation.clone(),
             replay,
             job: o.job.as_ref().map(|job| job.job.label()),
-            refused: self.memory.leader_request.refused.clone(),
+            refused: self.memory.leader_request.refused().cloned(),
             system_id: o
                 .postgres
                 .control
@@ -94,7 +94,7 @@ impl Member {
             cause: reason.cause,
             goal: Some(standing.goal.clone()),
             trouble: self.memory.trouble,
-            longest_stall: self.memory.stalls.longest,
+            longest_stall: self.memory.stalls.longest(),
             failovers: failovers.after(&decision.reason, standing.role),
             archiving_failed: self.context.archiving.trouble().is_some()
                 || self.context.archiving.gap().is_some(),

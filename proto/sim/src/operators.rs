@@ -113,8 +113,8 @@ impl World {
         let (requests, done) = (&agent.o.requests, &agent.m);
         let restart = requests.restart.as_ref().map(|request| request.id);
         let copy = requests.reinitialize.as_ref().map(|request| request.id);
-        let waits = restart.filter(|id| done.requests.restart_done != Some(*id));
-        let waits = waits.or(copy.filter(|id| done.requests.copy_done != Some(*id)));
+        let waits = restart.filter(|id| !done.requests.is_restart_done(*id));
+        let waits = waits.or(copy.filter(|id| !done.requests.is_copy_done(*id)));
         waits.map(|id| format!("n{n} keeps request {id}: {requests:?}"))
     }
 
@@ -225,7 +225,7 @@ impl World {
                     let stuck = matches!(rule, "diverged" | "left-alone")
                         || later && matches!(rule, "following" | "wait-recopy");
                     let asked = a.o.requests.reinitialize.as_ref();
-                    stuck && asked.is_none_or(|request| a.m.requests.copy_done == Some(request.id))
+                    stuck && asked.is_none_or(|request| a.m.requests.is_copy_done(request.id))
                 });
             if asks {
                 self.trace.reach("operator-copies-anew");

@@ -6,7 +6,7 @@ use crate::fixture::*;
 fn made(dynamic: Value) -> Fixture {
     let mut made = scene("node1", dynamic, json!({}));
     made.keys = vec![("initialize".into(), String::new())];
-    made.m.bootstrap.made = true;
+    made.m.bootstrap.created();
     made
 }
 
@@ -115,7 +115,7 @@ fn our_bootstrap_is_moved_aside_if_another_member_was_first() {
     let ours = overtaken.key("initialize", Some(&SYSTEM.to_string()));
     let (decision, memory) = ours.decide();
     assert_eq!(decision.reason.rule(), "bootstrap-finish");
-    assert!(!memory.bootstrap.made);
+    assert!(!memory.bootstrap.is_made());
 }
 
 /// S7: if the directory cannot be moved, PostgreSQL is killed and the data stays in place.
@@ -141,7 +141,8 @@ fn a_bootstrap_that_fails_gives_its_claim_back_before_the_agent_ends() {
     let failed = made(json!({})).down().with(|scene| {
         scene.o.postgres.data_dir = DataDir::Empty;
         scene.o.postgres.control = None;
-        (scene.m.bootstrap.made, scene.m.bootstrap.making) = (false, true);
+        scene.m.bootstrap = Bootstrap::default();
+        scene.m.bootstrap.claimed();
         scene.o.finished = Some(Finished {
             id: JobId(1),
             job: Job::Bootstrap,
@@ -184,7 +185,7 @@ fn only_a_clone_of_the_remote_primary_creates_a_cluster() {
     let creates = |source: Option<Upstream>| {
         let mut cloned = scene("node2", json!({}), json!({}));
         cloned.keys.clear();
-        cloned.m.bootstrap.making = true;
+        cloned.m.bootstrap.claimed();
         cloned.o.finished = Some(Finished {
             id: JobId(5),
             job: Job::Clone {
@@ -195,7 +196,7 @@ fn only_a_clone_of_the_remote_primary_creates_a_cluster() {
             at: NOW,
             end: JobEnd::Done,
         });
-        cloned.decide().1.bootstrap.made
+        cloned.decide().1.bootstrap.is_made()
     };
     let sources = [Some(remote()), Some(follows("node1")), None];
     assert_eq!(sources.map(creates), [true, false, false]);

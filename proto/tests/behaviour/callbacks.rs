@@ -8,7 +8,7 @@ fn after_a_reboot_a_former_primary_calls_on_start() {
     let calls = |earlier_call: bool| {
         let off = scene("node2", json!({}), json!({})).down().with(|scene| {
             scene.o.postgres.signal_file = false;
-            scene.m.role = None;
+            scene.m.role = Role::default();
             if !earlier_call {
                 scene.m.server.defer_callback();
             }
@@ -40,7 +40,7 @@ fn after_a_reboot_a_former_primary_calls_on_start() {
 #[test]
 fn a_replaced_standby_leader_calls_on_role_change() {
     let replaced =
-        scene("node2", far(), json!({})).with(|scene| scene.m.role = Some(PgRole::StandbyLeader));
+        scene("node2", far(), json!({})).with(|scene| scene.m.role.become_standby_leader());
     let (decision, memory) = replaced.decide();
     assert_eq!(called(&decision), [("on_role_change", "replica")]);
     let again = replaced.with(|scene| scene.m = memory);

@@ -61,7 +61,7 @@ fn a_requested_reinit_skips_the_retry_delay() {
         scene("node2", json!({}), json!({})).down().with(|scene| {
             scene.o.postgres.data_dir = dir;
             scene.o.postgres.control = None;
-            scene.m.role = Some(PgRole::Uninitialized);
+            scene.m.role.data_removed();
             scene.remember("failed_starts", 7);
             scene.m.starts.delay(NOW + Duration::from_secs(60));
         })

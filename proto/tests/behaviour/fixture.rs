@@ -132,7 +132,7 @@ pub fn scene(me: &str, dynamic: Value, tags: Value) -> Fixture {
     let mut server = Server::default();
     server.note_callback();
     let m = Memory {
-        role: Some(role),
+        role: role.into(),
         server,
         began: Some(MonoTime(0)),
         ..Memory::default()

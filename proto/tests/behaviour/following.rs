@@ -102,7 +102,7 @@ fn a_standby_cluster_begins_as_a_copy_of_the_remote_primary() {
     let mut won = scene("node2", far(), json!({})).down().with(|scene| {
         scene.o.postgres.data_dir = DataDir::Empty;
         scene.o.postgres.control = None;
-        scene.m.bootstrap.making = true;
+        scene.m.bootstrap.claimed();
         if let Some(session) = &mut scene.o.dcs.session {
             session.id = LeaseId(1);
         }
@@ -134,7 +134,7 @@ fn a_standby_cluster_begins_as_a_copy_of_the_remote_primary() {
     });
     let (decision, memory) = made.decide();
     assert_eq!(decision.reason.rule(), "bootstrap-finish");
-    assert!(memory.bootstrap.made && !memory.bootstrap.making);
+    assert!(memory.bootstrap.is_made() && !memory.bootstrap.is_making());
 }
 
 #[test]
@@ -193,7 +193,7 @@ fn a_primary_whose_cluster_became_a_standby_cluster_stops_and_follows() {
             epoch: Epoch(0),
             deadline: NOW + Duration::from_secs(29),
         });
-        scene.m.role = Some(PgRole::Primary);
+        scene.m.role.become_primary();
     });
     let (_, job) = primary.job();
     assert!(
@@ -454,7 +454,7 @@ fn a_rewound_server_is_not_started_without_an_upstream() {
             .key("leader", None)
             .with(|scene| {
                 scene.remember("rewind", state);
-                scene.m.role = Some(PgRole::Replica);
+                scene.m.role.become_replica();
             })
     };
     assert_eq!(
@@ -478,7 +478,7 @@ fn a_standby_leader_keeps_running_without_etcd() {
         scene("node1", far(), json!({})).with(|scene| {
             scene.o.now = NOW + Duration::from_secs(seconds);
             scene.o.dcs.confirmed = false;
-            scene.m.role = Some(PgRole::StandbyLeader);
+            scene.m.role.become_standby_leader();
             scene.o.guardian.armed = Some(Armed {
                 epoch: Epoch(0),
                 deadline: NOW + Duration::from_secs(29),

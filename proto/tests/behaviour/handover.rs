@@ -36,7 +36,7 @@ fn a_member_that_lags_is_refused_before_anything_is_stopped() {
         assert_eq!(decision.reason.rule(), "handover-prepare", "it may be busy");
         let (decision, memory) = later(behind, memory, Duration::from_secs(2)).decide();
         assert_eq!(decision.reason.rule(), "handover-refused");
-        let why = memory.leader_request.refused.expect("a reason").why;
+        let why = &memory.leader_request.refused().expect("a reason").why;
         assert!(why.contains("node2 is 12 MB behind"), "{why}");
         // Under heavy writes, both the published position and node2's reported position are outdated.
         let (decision, memory) = wrote(request, 12 * MB, 12 * MB).decide();
@@ -132,7 +132,7 @@ fn a_failover_request_aborts_a_stalled_promotion() {
     });
     let (decision, memory) = silent.decide();
     assert_eq!(decision.reason.rule(), "job-running");
-    let why = memory.leader_request.refused.expect("a reason").why;
+    let why = &memory.leader_request.refused().expect("a reason").why;
     assert!(why.contains("node2 does not answer"), "{why}");
 }
 
@@ -162,6 +162,9 @@ fn only_a_switchover_waits_for_as_long_as_the_lag_shrinks() {
         let (decision, memory) =
             later(wrote(request, 12 * MB, MB), memory, Duration::from_secs(12)).decide();
         assert_eq!(decision.reason.rule(), rule);
-        assert_eq!(memory.leader_request.refused.is_some(), request == FAILOVER);
+        assert_eq!(
+            memory.leader_request.refused().is_some(),
+            request == FAILOVER
+        );
     }
 }

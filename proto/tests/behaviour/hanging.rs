@@ -101,7 +101,10 @@ fn killed_for(request: &str) -> Fixture {
             .get_mut(&"node3".into())
             .expect("asked")
             .status = None;
-        scene.m.leader_request.seen = Some((Revision(5), NOW - Duration::from_secs(30)));
+        scene
+            .m
+            .leader_request
+            .seen_since(Revision(5), NOW - Duration::from_secs(30));
         scene.m.handover = Some(Handover {
             may_choose_again: false,
             request: Revision(5),

@@ -324,7 +324,7 @@ fn a_member_that_never_saw_the_deleted_record_waits_while_the_primary_has_a_key(
                 value.insert("garden".into(), ours);
                 scene.keys.push((key, Value::Object(value).to_string()));
             }
-            scene.m.etcd.missing_since = Some(NOW - Duration::from_secs(600));
+            scene.m.etcd.record_missing(NOW - Duration::from_secs(600));
             scene.o.dcs.watching_since = Some(NOW - Duration::from_secs(watched_s));
         });
         let reason = scene.decide().0.reason.to_string();

@@ -542,7 +542,7 @@ fn a_backup_does_not_replace_the_longer_lease_on_the_disk() {
         let mut scene =
             abandoned(json!({}), &["node1", "node2"]).key("record", Some(&record(changes)));
         (scene.o.remembered, scene.m) = (known.clone().map(Into::into), memory);
-        scene.m.etcd.stored = None;
+        scene.m.etcd.disk_differs();
         let (decision, memory) = scene.decide();
         (decision.standing.remember.map(|new| *new).or(known), memory)
     };

@@ -27,7 +27,7 @@ fn a_bootstrap_that_was_killed_is_begun_again() {
 fn an_already_running_server_calls_on_start_once() {
     let fresh = scene("node2", json!({}), json!({})).with(|scene| {
         scene.m.server.defer_callback();
-        scene.m.role = None;
+        scene.m.role = Role::default();
     });
     let (decision, memory) = fresh.decide();
     let started = |action: &Action| matches!(action, Action::Callback { event, role } if event == "on_start" && role == "replica");
@@ -101,7 +101,7 @@ fn a_leader_that_has_almost_no_lease_left_starts_nothing() {
         let crashed = scene("node1", json!({}), json!({})).down().with(|scene| {
             scene.o.now = NOW + Duration::from_secs(seconds);
             scene.o.dcs.confirmed = false;
-            scene.m.role = Some(PgRole::Replica);
+            scene.m.role.become_replica();
         });
         let (decision, _) = crashed.decide();
         (crashed.job(), decision.wake_at.since(crashed.o.now))
@@ -153,7 +153,7 @@ fn a_leader_whose_promotions_fail_after_each_start_steps_aside() {
             sample.in_recovery = true;
         }
         scene.o.postgres.signal_file = true;
-        scene.m.role = Some(PgRole::Replica);
+        scene.m.role.become_replica();
     });
     let ended = leader.clone().down();
     let mut id = 0;

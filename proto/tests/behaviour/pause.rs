@@ -82,7 +82,7 @@ fn a_former_primary_is_not_started_as_a_second_one_in_pause() {
         )
     };
     assert!(decision.actions.iter().any(refused), "{decision:?}");
-    assert_eq!(memory.requests.restart_done, Some(9));
+    assert!(memory.requests.is_restart_done(9));
     // The former primary has handed over, and the candidate has not taken the lock yet.
     let handed_over = former
         .clone()
@@ -116,7 +116,7 @@ fn the_named_candidate_is_promoted_in_pause_step_by_step() {
             sample.in_recovery = true;
         }
         scene.o.postgres.signal_file = true;
-        scene.m.role = Some(PgRole::Replica);
+        scene.m.role.become_replica();
     });
     let free = standby
         .clone()
@@ -499,7 +499,7 @@ fn a_silent_primary_that_cannot_see_etcd_after_a_pause_is_stopped() {
             scene.o.guardian.armed = None;
             scene.o.postgres.sql = Sql::Silent;
             scene.o.postgres.signal_file = role == PgRole::Replica;
-            scene.m.role = Some(role);
+            scene.m.role = role.into();
         })
     };
     let (rule, job) = silent(json!({}), PgRole::Primary).job();

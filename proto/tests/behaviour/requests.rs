@@ -442,9 +442,13 @@ fn a_stopping_agent_waits_for_its_first_check_of_postgres_but_not_for_ever() {
 fn only_a_revision_that_has_gone_back_shows_a_request_from_a_backup() {
     let is_refused = |before: Option<i64>| {
         let scene = asked(SWITCHOVER, json!({})).with(|scene| {
-            scene.m.leader_request.read = Some((before.map(Revision), None));
+            let known = &mut scene.m.leader_request;
+            known.note_read(Revision(before.unwrap_or(0)), None, false);
+            if before.is_none() {
+                known.keys_lost();
+            }
         });
-        let refusal = scene.decide().1.leader_request.refused;
+        let refusal = scene.decide().1.leader_request.refused().cloned();
         refusal.is_some_and(|refusal| refusal.why.contains("backup"))
     };
     let revision = asked(SWITCHOVER, json!({}))
@@ -507,11 +511,14 @@ fn a_switchover_that_cannot_be_begun_is_refused_with_the_reason() {
     });
     let (decision, memory) = later.decide();
     assert!(clears(&decision), "{decision:?}");
-    let refused = memory.leader_request.refused.expect("a reason");
+    let refused = memory.leader_request.refused().expect("a reason");
     assert_eq!(refused.why, "restart is in progress");
     // The watch has not shown yet that the request is removed, and PostgreSQL is up again.
     let up = later.with(|scene| {
-        scene.m.leader_request.refused = Some(refused);
+        scene
+            .m
+            .leader_request
+            .refuse(refused.request, refused.why.clone());
         scene.o.job = None;
     });
     assert_eq!(up.job().1, None);

@@ -20,7 +20,7 @@ fn lacking(me: &str) -> Fixture {
 
 fn later(scene: Fixture, seconds: u64) -> Fixture {
     scene.with(|scene| {
-        scene.m.logical_slots.missing_since = Some(NOW);
+        scene.m.logical_slots.found_missing(NOW);
         let now = NOW + Duration::from_secs(seconds);
         scene.o.now = now;
         scene.o.dcs.confirmed_at = now;
@@ -79,7 +79,10 @@ fn a_standby_that_may_be_needed_is_not_restarted_for_a_slot() {
     let paused = lacking("node2").with(|scene| scene.s.cluster.pause = true);
     assert_eq!(paused.job().1, None);
     let lately = lacking("node2").with(|scene| {
-        scene.m.logical_slots.no_copy_before = Some(NOW + Duration::from_secs(1));
+        scene
+            .m
+            .logical_slots
+            .copy_ended(NOW - Duration::from_secs(29));
     });
     assert_eq!(lately.job(), following);
     let never_leads =
@@ -130,7 +133,7 @@ fn a_copy_of_slots_gives_way_to_a_race_and_is_not_repeated_at_once() {
         });
         let (decision, memory) = scene.decide();
         assert_eq!(decision.reason.rule(), "following");
-        let until = memory.logical_slots.no_copy_before.expect("a pause");
+        let until = memory.logical_slots.no_copy_before().expect("a pause");
         gaps.push(until.since(scene.o.now).as_secs());
         scene.m = memory;
     }

@@ -77,7 +77,10 @@ fn a_candidate_does_not_execute_the_failover_from_a_backup_that_it_refuses() {
         let insists = Some(r#"{"member": "node2", "old_primary_is_down": true}"#);
         let free = scene("node2", paused(), json!({})).key("failover", insists);
         let free = free.key("leader", None).with(|scene| {
-            scene.m.leader_request.read = is_restored.then_some((None, None));
+            if is_restored {
+                scene.m.leader_request.note_read(Revision(1), None, false);
+                scene.m.leader_request.keys_lost();
+            }
         });
         free.job().0
     };
@@ -150,7 +153,8 @@ fn after_a_pause_a_primary_stops_if_it_cannot_get_the_lock() {
 fn a_server_that_does_not_answer_a_new_agent_gets_a_deadline_after_the_pause() {
     let arms = |dynamic| {
         let leader = scene("node1", dynamic, json!({})).with(|scene| {
-            (scene.m.role, scene.o.postgres.sql) = (None, Sql::Silent);
+            scene.m.role = Role::default();
+            scene.o.postgres.sql = Sql::Silent;
         });
         let actions = leader.decide().0.actions;
         actions
@@ -191,7 +195,11 @@ fn a_primary_that_does_not_answer_is_stopped_when_another_member_leads() {
         let silent = silent.with(|scene| scene.o.postgres.sql = Sql::Silent);
         matches!(silent.with(change).job().1, Some(Job::Stop { .. }))
     };
-    let changes: [fn(&mut Fixture); 3] = [|_| {}, |scene| scene.m.role = None, disk_is_silent];
+    let changes: [fn(&mut Fixture); 3] = [
+        |_| {},
+        |scene| scene.m.role = Role::default(),
+        disk_is_silent,
+    ];
     assert_eq!(changes.map(|change| is_stopped("node1", change)), [true; 3]);
     assert_eq!(
         changes.map(|change| is_stopped("node2", change)),

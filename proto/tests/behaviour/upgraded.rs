@@ -12,7 +12,7 @@ fn record(owner: &str, state: &str) -> String {
 fn upgraded() -> Fixture {
     let mut scene = scene("node1", json!({}), json!({})).down();
     scene.keys.retain(|(key, _)| key == "initialize");
-    scene.m.role = None;
+    scene.m.role = Role::default();
     scene.o.postgres.control.as_mut().expect("control").state = ControlState::ShutDown;
     scene.key("record", Some(&record("node1", "released")))
 }
@@ -34,7 +34,7 @@ fn an_adopted_upgrade_takes_the_lock_before_postgres_starts() {
 #[test]
 fn its_start_waits_for_the_response_if_the_watch_shows_the_claim_first() {
     let mut scene = upgraded().key("record", Some(&record("node1", "held")));
-    scene.m.role = Some(PgRole::Primary);
+    scene.m.role.become_primary();
     assert_eq!(rule(&scene, 4), "start-alone", "the response was lost");
     scene.o.in_flight.insert(Task::Lock);
     assert_eq!(rule(&scene, 4), "race-claim");

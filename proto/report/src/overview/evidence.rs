@@ -158,8 +158,7 @@ fn is_covered(seen: &Observation, memory: &Memory, settings: &Settings) -> bool 
         .values()
         .filter_map(|peer| peer.status.as_ref()?.timeline);
     let newest = peers.chain(sample.timeline).max();
-    if memory.etcd.outdated.is_some() || newest > view.highest_timeline().or(Some(Timeline::FIRST))
-    {
+    if memory.etcd.is_outdated() || newest > view.highest_timeline().or(Some(Timeline::FIRST)) {
         return false;
     }
     let (me, config, key) = (&settings.me, &settings.cluster, &view.sync);
@@ -188,7 +187,7 @@ fn is_covered(seen: &Observation, memory: &Memory, settings: &Settings) -> bool 
 mod tests {
     use super::*;
     use proto::dcs::{ClusterView, FailoverRecord, SyncRecord};
-    use proto::ids::{Epoch, Revision};
+    use proto::ids::Revision;
     use serde_json::json;
 
     #[test]
@@ -226,7 +225,8 @@ mod tests {
             settings.cluster.synchronous_mode = mode;
             let (fresh, mut restored) = (Memory::default(), Memory::default());
             assert_eq!(is_covered(&seen, &fresh, &settings), covered, "{case:?}");
-            restored.etcd.outdated = Some((Epoch(1), 1));
+            let outdated = json!({"outdated": [1, 1]});
+            restored.etcd = serde_json::from_value(outdated).expect("the form in a journal");
             assert!(!is_covered(&seen, &restored, &settings), "{case:?}");
             if let Sql::Sample(sample) = &mut seen.postgres.sql {
                 sample.timeline = Some(Timeline(2));

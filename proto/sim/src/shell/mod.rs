@@ -221,8 +221,7 @@ impl World {
         let health = self.health(n);
         let watchdog_failed = self.nodes[n].watchdog_failed > 0;
         if self.has(Mutation::RequestsKept) {
-            let m = &mut self.agent(n).m;
-            (m.requests.restart, m.requests.copy) = (None, None);
+            self.agent(n).m.requests.observe(None, None, now);
         }
         let wall = super::clock::wall(self.now);
         let agent = self.agent(n);

@@ -21,7 +21,7 @@ pub enum Exposure {
 pub fn exposure(o: &Observation, m: &Memory) -> Exposure {
     let postgres = &o.postgres;
     let job = o.job.as_ref().map(|running| &running.job);
-    if m.bootstrap.made || matches!(job, Some(Job::Bootstrap | Job::SetAside { .. })) {
+    if m.bootstrap.is_made() || matches!(job, Some(Job::Bootstrap | Job::SetAside { .. })) {
         return Exposure::Unpublished;
     }
     if job_makes_primary(o, m) {
@@ -63,7 +63,7 @@ pub fn job_makes_primary(o: &Observation, m: &Memory) -> bool {
 /// A signal file alone proves nothing, because creating it does not demote a running primary.
 fn was_primary(o: &Observation, m: &Memory) -> bool {
     let has_no_signal = o.postgres.data_dir == DataDir::Initialised && !o.postgres.signal_file;
-    m.role == Some(PgRole::Primary) || has_no_signal
+    m.role.is(PgRole::Primary) || has_no_signal
 }
 
 /// Whether this is an existing server that the agent is to adopt, and could not query yet.
@@ -72,7 +72,7 @@ fn is_standalone(o: &Observation, m: &Memory) -> bool {
     let no_cluster = view.is_some_and(|view| {
         view.initialize.is_none() && view.leader.is_none() && view.record.is_none()
     });
-    no_cluster && m.role.is_none() && o.postgres.led.is_none()
+    no_cluster && m.role.is_unknown() && o.postgres.led.is_none()
 }
 
 /// PostgreSQL may complete a promotion long after its job has ended, or after the agent was restarted.
@@ -81,5 +81,9 @@ fn stays_in_recovery(o: &Observation, m: &Memory) -> bool {
         Some((Job::Promote { .. }, end)) => !matches!(end, JobEnd::Failed(Failure::PrePromote(_))),
         _ => m.candidacy.failed_promotions() > 0,
     };
-    !ordered && matches!(m.role, Some(PgRole::Replica | PgRole::StandbyLeader))
+    !ordered
+        && matches!(
+            m.role.known(),
+            Some(PgRole::Replica | PgRole::StandbyLeader)
+        )
 }

@@ -5,7 +5,7 @@ use super::failsafe::{listed, present};
 use super::tenure::{self, Lock};
 use super::{election, protocol};
 use crate::config::Settings;
-use crate::core::seen::{Memory, Observation, PeerAnswer, Process, RESPONSE_LIMIT, Sql};
+use crate::core::seen::{Memory, Observation, Process, RESPONSE_LIMIT, Sql};
 use crate::dcs::SyncRecord;
 use crate::ids::MemberName;
 
@@ -76,10 +76,8 @@ pub fn depends_on_others(sync: &SyncRecord) -> bool {
 /// Whether too many synchronous standbys have just reported that they do not stream. The worst case: one of them
 /// restarts for longer than the lease, and a failover replaces a primary whose commits would have resumed.
 fn lacks_standbys(o: &Observation, sync: &SyncRecord) -> bool {
-    let is_idle = |(name, answer): &(&MemberName, &PeerAnswer)| {
-        sync.lists(name)
-            && o.now < answer.ends_at() + RESPONSE_LIMIT
-            && answer.last_status().is_some_and(|status| !status.streaming)
-    };
-    depends_on_others(sync) && o.peers.iter().filter(is_idle).count() > sync.quorum as usize
+    let idle = o
+        .recent_statuses(RESPONSE_LIMIT)
+        .filter(|(name, status)| sync.lists(name) && !status.streaming);
+    depends_on_others(sync) && idle.count() > sync.quorum as usize
 }

@@ -100,10 +100,8 @@ impl<'a> Context<'a> {
     /// The switchover or failover request, if it is due. One from a backup no longer counts once we have refused it,
     /// although it stays in etcd for a moment.
     pub fn request(&self) -> Option<&'a FailoverRecord> {
-        let known = &self.memory.leader_request;
-        let refused = known.refused.as_ref().map(|refusal| refusal.request);
         election::due_request(self.view()?, &self.settings.cluster, self.seen.wall)
-            .filter(|request| [known.restored, refused] != [Some(request.modified); 2])
+            .filter(|request| !self.memory.leader_request.is_void(request.modified))
     }
 
     /// Whether a switchover or failover request is due and names this member as the candidate.

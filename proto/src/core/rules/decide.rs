@@ -22,8 +22,7 @@ use crate::core::judge::old_store::{Elsewhere, lives_elsewhere};
 use crate::core::judge::tenure::{Lock, Unknown};
 use crate::core::reason::Reason;
 use crate::core::seen::{
-    DataDir, Job, Memory, Observation, Phase, Process, RunningJob, Sql, StopReason, SyncMemory,
-    Upstream,
+    DataDir, Job, Memory, Observation, Phase, Process, RunningJob, Sql, StopReason, Upstream,
 };
 use crate::dcs::PgRole;
 use std::borrow::Cow;
@@ -34,49 +33,96 @@ pub fn decide(o: &Observation, memory: &Memory, s: &Settings) -> (Decision, Memo
     let from_disk = offline::observation(o, memory, s);
     let o = from_disk.as_ref().unwrap_or(o);
     let mut cx = Context::new(o, memory, s);
-    cx.memory.began.get_or_insert(o.now);
-    cx.memory.was_paused = cx.paused();
-    if cx.paused() || memory.was_paused {
-        cx.memory.paused_at = Some(o.now);
+    // A result can change the role, and the knowledge of a fork or a divergence. All later phases read these.
+    note_results(&mut cx);
+    // No rule may trust etcd or the data directory before both were checked for a return to an older state.
+    note_history(&mut cx);
+    note_health(&mut cx);
+    note_leadership(&mut cx);
+    // An expired request is refused before a rule can begin to serve it. Its age depends on the leader race.
+    refuse_expired_request(&mut cx);
+    let reason = judge(&mut cx);
+    // Only one task of each kind can be ordered, so the rules come before the routine work.
+    close_requests(&mut cx, &reason);
+    maintain(&mut cx);
+    conclude(cx, reason)
+}
+
+/// Notes what has begun or ended since the last decision: a pause, an outage of etcd, a job, a request.
+fn note_results(cx: &mut Context) {
+    cx.memory.began.get_or_insert(cx.seen.now);
+    if cx.paused() || cx.memory.was_paused {
+        cx.memory.paused_at = Some(cx.seen.now);
     }
-    doubt::note_outage(&mut cx);
-    finished::take_note(&mut cx);
-    requests::take_note(&mut cx);
-    hold::note_result(&mut cx);
-    epochs::note_epoch(&mut cx);
-    outdated::take_note(&mut cx);
-    by_hand::take_note(&mut cx);
-    older_data::take_note(&mut cx);
-    claim::note_listing(&mut cx);
-    stalls::take_note(&mut cx);
-    health::take_note(&mut cx);
-    preparation::take_note(&mut cx);
-    give_way::take_note(&mut cx);
+    cx.memory.was_paused = cx.paused();
+    doubt::note_outage(cx);
+    finished::take_note(cx);
+    // After `finished`, so that a request whose job has just ended is no longer pending.
+    requests::take_note(cx);
+    hold::note_result(cx);
+}
+
+/// Compares etcd and the local data with what this member has seen before (guarantees S3, S4, S23).
+fn note_history(cx: &mut Context) {
+    epochs::note_epoch(cx);
+    outdated::take_note(cx);
+    by_hand::take_note(cx);
+    // After `by_hand`, because a promotion by hand can repeat the number of a timeline, which looks like a fork.
+    older_data::take_note(cx);
+    claim::note_listing(cx);
+}
+
+/// Notes the stalls and failures of this member, and forgets a planned stop that is no longer wanted.
+fn note_health(cx: &mut Context) {
+    stalls::take_note(cx);
+    health::take_note(cx);
+    preparation::take_note(cx);
+    // After `health`, which notes when PostgreSQL last accepted sessions. That time shows whether a crash is new.
+    give_way::take_note(cx);
+}
+
+/// Follows a change of leader: the race, the promotion, and what they mean for our WAL.
+fn note_leadership(cx: &mut Context) {
     let record = cx.view().and_then(|view| view.record.as_ref());
     let record = record.map(|entry| entry.modified);
     cx.memory.race.look(cx.lock == Lock::Free, record);
-    recovered::unready_while_recovering(&mut cx);
-    promotion::watch(&mut cx);
-    heirs::take_note(&mut cx);
-    upstream::take_note(&mut cx);
-    archive::take_note(&mut cx);
-    if let Some((request, why)) = expiry::expired(&mut cx) {
-        let is_new = !handover::is_refused(&cx, request);
-        let refusal = handover::refuse(&mut cx, request, why);
+    recovered::unready_while_recovering(cx);
+    // Before `heirs` and `upstream`, which assume that a server with a pending promotion may have written WAL.
+    promotion::watch(cx);
+    heirs::take_note(cx);
+    upstream::take_note(cx);
+    archive::take_note(cx);
+}
+
+fn refuse_expired_request(cx: &mut Context) {
+    if let Some((request, why)) = expiry::expired(cx) {
+        let is_new = !handover::is_refused(cx, request);
+        let refusal = handover::refuse(cx, request, why);
         if is_new {
             cx.log(LogLevel::Warning, refusal.to_string());
         }
     }
-    let reason = judge(&mut cx);
-    hold::watch(&mut cx);
-    requests::refuse_what_waits(&mut cx, &reason);
-    handover::refuse_what_waits(&mut cx);
-    greet(&mut cx);
-    follow::do_not_connect_for_ever(&mut cx);
-    doubt::watch_leader(&mut cx);
-    follow::watch_arrivals(&mut cx);
-    housekeeping::housekeeping(&mut cx);
-    housekeeping::forget_what_is_over(&mut cx);
+}
+
+/// Ends what no rule has taken up in this decision: a pause of the poolers, and requests that have waited too long.
+fn close_requests(cx: &mut Context, reason: &Reason) {
+    hold::watch(cx);
+    requests::refuse_what_waits(cx, reason);
+    handover::refuse_what_waits(cx);
+}
+
+/// Does the routine work, whichever rule has applied. Callbacks and the member key show the role that the rule has set.
+fn maintain(cx: &mut Context) {
+    greet(cx);
+    follow::do_not_connect_for_ever(cx);
+    doubt::watch_leader(cx);
+    follow::watch_arrivals(cx);
+    housekeeping::housekeeping(cx);
+    housekeeping::forget_what_is_over(cx);
+}
+
+/// Chooses the leases to renew and the state to publish. This is last, because a rule may have given up the leadership.
+fn conclude(mut cx: Context, reason: Reason) -> (Decision, Memory) {
     let goal = lease_goal::lease_goal(&mut cx);
     // Setting the leases to renew is cheap, so it is the first action of every decision.
     cx.actions.insert(0, Action::Lease(goal.clone()));
@@ -104,7 +150,7 @@ fn published(cx: &mut Context, goal: LeaseGoal) -> Standing {
         epoch: epochs::highest_epoch(cx),
         leaders_timeline: standing::leaders_timeline(cx),
         archive_off: cx.archive_off,
-        etcd_outdated: cx.memory.etcd.outdated.is_some(),
+        etcd_outdated: cx.memory.etcd.is_outdated(),
         by_hand: by_hand::applies(cx),
         remember: remember::to_store(cx),
         goal,
@@ -113,7 +159,11 @@ fn published(cx: &mut Context, goal: LeaseGoal) -> Standing {
 
 /// Runs `on_start` for a server that was already running when the agent started, or whose start has outlasted its job.
 fn greet(cx: &mut Context) {
-    let role = cx.memory.role.filter(|role| *role != PgRole::Uninitialized);
+    let role = cx
+        .memory
+        .role
+        .known()
+        .filter(|role| *role != PgRole::Uninitialized);
     let ours =
         cx.memory.server.callback_called() || cx.seen.job.is_some() || cx.open_sample().is_none();
     if let Some(role) = role.filter(|_| !ours) {
@@ -124,9 +174,9 @@ fn greet(cx: &mut Context) {
 fn judge(cx: &mut Context) -> Reason {
     if cx.seen.postgres.process == Process::Gone || cx.sample().is_some_and(|s| s.in_recovery) {
         // What we know about synchronous standbys is valid only while the primary keeps running.
-        cx.memory.sync = SyncMemory::default();
+        cx.memory.sync.primary_gone();
     }
-    if cx.memory.bootstrap.failed.is_some() {
+    if cx.memory.bootstrap.failure().is_some() {
         return empty::end_after_failure(cx);
     }
     if let Some(reason) = first_look(cx).or_else(|| fence::decide(cx)) {
@@ -170,13 +220,13 @@ fn by_local_state(cx: &mut Context) -> Reason {
         DataDir::Unknown => return Reason::NotLookedYet,
         DataDir::Empty => return empty::decide(cx),
         DataDir::Unreadable(why) => return empty::unreadable(cx, why.clone()),
-        dir if cx.memory.bootstrap.made && dir.never_presented() => {
+        dir if cx.memory.bootstrap.is_made() && dir.never_presented() => {
             return empty::finish_bootstrap(cx);
         }
         DataDir::Unfinished(why) => return empty::unfinished(cx, why.to_string()),
         DataDir::Initialised => {}
     }
-    if cx.memory.bootstrap.made {
+    if cx.memory.bootstrap.is_made() {
         return empty::finish_bootstrap(cx);
     }
     if let Some(reason) = foreign_system(cx).or_else(|| reverted::decide(cx)) {
@@ -244,7 +294,7 @@ fn during_job(cx: &mut Context) -> Reason {
     };
     if matches!(job.job, Job::Reinitialize { .. }) && !cx.alive() && cx.memory.server.note_stopped()
     {
-        cx.callback("on_stop", cx.memory.role.unwrap_or(PgRole::Replica));
+        cx.callback("on_stop", cx.memory.role.known().unwrap_or(PgRole::Replica));
     }
     if job.cancelled {
         return running;
@@ -365,7 +415,7 @@ fn running(cx: &mut Context) -> Reason {
 fn not_answering(cx: &mut Context) -> Option<Reason> {
     cx.probe(Duration::from_millis(100));
     match cx.seen.postgres.sql {
-        Sql::Silent if cx.memory.role.is_some() => None,
+        Sql::Silent if !cx.memory.role.is_unknown() => None,
         Sql::None if cx.seen.postgres.sql_at == crate::time::MonoTime::default() => {
             Some(Reason::NotLookedYet)
         }

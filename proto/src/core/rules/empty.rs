@@ -9,9 +9,9 @@ use crate::core::judge::tenure::Lock;
 use crate::core::judge::transactions;
 use crate::core::reason::Reason;
 use crate::core::rules::steps::upstream::Source;
-use crate::core::seen::{Bootstrap, DISK_SILENT, Job, Process, StopReason, Task, TaskResult};
+use crate::core::seen::{DISK_SILENT, Job, Process, StopReason, Task, TaskResult};
+use crate::dcs::Initialize;
 use crate::dcs::txn::TxnOutcome;
-use crate::dcs::{Initialize, PgRole};
 use crate::ids::{LeaseId, MemberName, SystemId};
 use std::time::Duration;
 
@@ -41,8 +41,8 @@ pub fn unreadable(cx: &mut Context, why: String) -> Reason {
 }
 
 pub fn decide(cx: &mut Context) -> Reason {
-    if !cx.memory.bootstrap.making {
-        cx.memory.role = Some(PgRole::Uninitialized);
+    if !cx.memory.bootstrap.is_making() {
+        cx.memory.role.data_removed();
     }
     if cx.alive() {
         // The files were removed while the server was running.
@@ -55,7 +55,7 @@ pub fn decide(cx: &mut Context) -> Reason {
         return Reason::Orphans;
     }
     match cx.lock.clone() {
-        Lock::Mine(_) if !cx.memory.bootstrap.making => {
+        Lock::Mine(_) if !cx.memory.bootstrap.is_making() => {
             release::begin(cx, None, Reason::ReleasedForData)
         }
         Lock::Inherited => inherit::inherit(cx),
@@ -81,7 +81,7 @@ fn nobody_leads(cx: &mut Context) -> Reason {
     match &view.initialize {
         None if may_bootstrap => {
             cx.write(Task::Initialize, transactions::claim_initialize());
-            cx.memory.bootstrap.making = true;
+            cx.memory.bootstrap.claimed();
             Reason::ClaimInitialize
         }
         Some(Initialize::System(_)) if cx.settings.can_clone_without_leader => {
@@ -99,11 +99,11 @@ fn nobody_leads(cx: &mut Context) -> Reason {
         // while our etcd lease lasts, so we must bootstrap, or the whole cluster would wait
         // (guarantee L1).
         Some(Initialize::Bootstrapping(lease)) if may_bootstrap && is_ours(cx, *lease) => {
-            cx.memory.bootstrap.making = true;
+            cx.memory.bootstrap.claimed();
             create(cx)
         }
         Some(Initialize::Bootstrapping(lease)) => {
-            cx.memory.bootstrap.making = false;
+            cx.memory.bootstrap.abandoned();
             // If we hold the key but must not bootstrap any more, it would block the member that has the data.
             if let Some(session) = cx.seen.dcs.session.filter(|session| session.id == *lease) {
                 cx.write(Task::Initialize, transactions::give_up_initialize(&session));
@@ -253,7 +253,7 @@ pub fn made_by_another(cx: &Context) -> bool {
 /// After a failed bootstrap, releases `/initialize` so that other members need not wait for our lease to expire. Then
 /// the agent exits with the error.
 pub fn end_after_failure(cx: &mut Context) -> Reason {
-    let (why, since) = cx.memory.bootstrap.failed.clone().unwrap_or_default();
+    let (why, since) = cx.memory.bootstrap.failure().cloned().unwrap_or_default();
     let claim = cx.view().and_then(|view| view.initialize.as_ref());
     let ours = matches!(claim, Some(Initialize::Bootstrapping(lease)) if is_ours(cx, *lease));
     let answered = cx.outcome(Task::Initialize).is_some_and(|outcome| {
@@ -287,7 +287,7 @@ pub fn finish_bootstrap(cx: &mut Context) -> Reason {
     let cluster = view.initialize.as_ref().and_then(Initialize::system);
     if view.leader_name() == Some(&cx.settings.me) || (cluster.is_some() && cluster == system) {
         // The keys were written. Another member may already lead our cluster by the time we learn of that.
-        cx.memory.bootstrap = Bootstrap::default();
+        cx.memory.bootstrap.ended();
         cx.wake_in(Duration::from_millis(1));
         return Reason::FinishBootstrap;
     }

@@ -1,13 +1,13 @@
 //! Processes the result of each finished job exactly once.
 
 use super::context::Context;
-use super::follow::logical_slots;
+use super::steps::release;
 use super::{handover, requests};
 use crate::core::decision::{Action, LogLevel, OperatorRequest, RequestOutcome};
 use crate::core::judge::remedy;
 use crate::core::judge::tenure::Lock;
 use crate::core::seen::{
-    Bootstrap, DataDir, Failure, Finished, Job, JobEnd, Rejoin, RewindState, StopReason, Upstream,
+    DataDir, Failure, Finished, Job, JobEnd, RewindState, StopReason, Upstream,
 };
 use crate::dcs::PgRole;
 use std::time::Duration;
@@ -53,18 +53,22 @@ pub fn take_note(cx: &mut Context) {
 }
 
 fn bootstrap(cx: &mut Context, finished: &Finished) {
-    cx.memory.bootstrap.making = false;
     match &finished.end {
         JobEnd::Done | JobEnd::StillStarting => {
-            cx.memory.bootstrap.made = true;
+            cx.memory.bootstrap.created();
             cx.memory.server.note_running();
-            cx.memory.role = Some(PgRole::Primary);
+            cx.memory.role.become_primary();
             cx.callback("on_start", PgRole::Primary);
         }
         JobEnd::Failed(failure) => {
-            cx.memory.bootstrap.failed = Some((failure.to_string(), cx.seen.now));
+            cx.memory
+                .bootstrap
+                .job_failed(failure.to_string(), cx.seen.now);
         }
-        JobEnd::Cancelled | JobEnd::Stopped { .. } => give_claim_back(cx),
+        JobEnd::Cancelled | JobEnd::Stopped { .. } => {
+            cx.memory.bootstrap.abandoned();
+            give_claim_back(cx);
+        }
     }
 }
 
@@ -85,11 +89,11 @@ fn set_aside(cx: &mut Context, finished: &Finished) {
         JobEnd::Cancelled => {}
         JobEnd::Done | JobEnd::StillStarting | JobEnd::Stopped { .. } => {
             if cx.memory.server.note_stopped() {
-                cx.callback("on_stop", cx.memory.role.unwrap_or(PgRole::Primary));
+                cx.callback("on_stop", cx.memory.role.known().unwrap_or(PgRole::Primary));
             }
-            cx.memory.bootstrap = Bootstrap::default();
-            cx.memory.rejoin = Rejoin::default();
-            cx.memory.role = Some(PgRole::Uninitialized);
+            cx.memory.bootstrap.ended();
+            cx.memory.rejoin.history_replaced();
+            cx.memory.role.data_removed();
         }
     }
 }
@@ -110,7 +114,7 @@ fn copied(cx: &mut Context, finished: &Finished) {
         ..
     } = finished.job
     {
-        cx.memory.requests.copy_done = Some(request);
+        cx.memory.requests.copy_ended(request);
     }
     match finished.end {
         JobEnd::Done | JobEnd::StillStarting => {
@@ -123,7 +127,7 @@ fn copied(cx: &mut Context, finished: &Finished) {
                     ..
                 }
             );
-            cx.memory.bootstrap.made |= std::mem::take(&mut cx.memory.bootstrap.making) && is_first;
+            cx.memory.bootstrap.cloned(is_first);
             cx.memory.is_up(PgRole::Replica);
             cx.memory.rejoin.cloned();
             cx.memory.own_wal.forget_fork();
@@ -170,7 +174,7 @@ fn started(cx: &mut Context, finished: &Finished) {
     requests::answer_start(cx, finished.id, finished.end == JobEnd::Done);
     match finished.end {
         JobEnd::Done | JobEnd::StillStarting => {
-            let before = cx.memory.role;
+            let before = cx.memory.role.known();
             let leads = matches!(cx.lock, Lock::Mine(_));
             let role = if primary {
                 PgRole::Primary
@@ -212,14 +216,14 @@ fn started(cx: &mut Context, finished: &Finished) {
 
 fn restarted(cx: &mut Context, finished: &Finished, request: Option<u64>) {
     let stopped = !matches!(finished.end, JobEnd::Failed(_)) || !cx.alive();
-    if stopped && cx.memory.role == Some(PgRole::Primary) && cx.replicates_synchronously() {
+    if stopped && cx.memory.role.is(PgRole::Primary) && cx.replicates_synchronously() {
         // Guarantee S9: commits that were waiting for a standby at the stop are visible after the
         // restart, so health checks fail until the standbys have caught up.
         cx.memory.recovered.begin();
     }
     let outcome = match &finished.end {
         JobEnd::Done => {
-            let role = cx.memory.role.unwrap_or(PgRole::Replica);
+            let role = cx.memory.role.known().unwrap_or(PgRole::Replica);
             cx.memory.is_up(role);
             cx.callback("on_restart", role);
             RequestOutcome::Done
@@ -247,7 +251,7 @@ fn restarted(cx: &mut Context, finished: &Finished, request: Option<u64>) {
         }
     };
     if let Some(id) = request {
-        cx.memory.requests.restart_done = Some(id);
+        cx.memory.requests.restart_ended(id);
         cx.push(Action::Answer {
             request: OperatorRequest::Restart(id),
             outcome,
@@ -256,7 +260,7 @@ fn restarted(cx: &mut Context, finished: &Finished, request: Option<u64>) {
 }
 
 fn copied_slots(cx: &mut Context, finished: &Finished) {
-    logical_slots::pause(cx);
+    cx.memory.logical_slots.copy_ended(cx.seen.now);
     match &finished.end {
         JobEnd::Done | JobEnd::StillStarting => cx.memory.is_up(PgRole::Replica),
         // PostgreSQL was not stopped.
@@ -277,11 +281,8 @@ fn stopped(cx: &mut Context, finished: &Finished) {
         return;
     };
     cx.memory.server.note_stopped();
-    let role = cx.memory.role;
-    let was_primary = matches!(role, Some(PgRole::Primary | PgRole::Promoted));
-    if was_primary {
-        cx.memory.role = Some(PgRole::Demoted);
-    }
+    let role = cx.memory.role.known();
+    cx.memory.role.demote();
     let handed_over = matches!(
         finished.job,
         Job::Stop {
@@ -292,11 +293,9 @@ fn stopped(cx: &mut Context, finished: &Finished) {
     if handed_over {
         handover::note_stop(cx, shutdown, finished.at);
     }
-    if let Some(down) = &mut cx.memory.stepping_down {
-        *down = down.after_shutdown(shutdown);
-    }
+    release::note_stop(cx, shutdown);
     // Like Patroni, report the previous role, except after a handover, when another member may already lead.
-    let told = role.filter(|_| !handed_over).or(cx.memory.role);
+    let told = role.filter(|_| !handed_over).or(cx.memory.role.known());
     cx.callback("on_stop", told.unwrap_or(PgRole::Replica));
 }
 
@@ -306,7 +305,7 @@ fn promoted(cx: &mut Context, finished: &Finished) {
             cx.memory.is_up(PgRole::Primary);
             cx.memory.candidacy.promotion_ended(true);
             cx.memory.own_wal.forget_fork();
-            cx.memory.rejoin = Rejoin::default();
+            cx.memory.rejoin.history_replaced();
             cx.callback("on_role_change", PgRole::Primary);
         }
         JobEnd::Failed(Failure::PrePromote(_)) => {

@@ -96,7 +96,7 @@ pub(crate) fn leader(dynamic: serde_json::Value) -> Fixture {
     let mut server = Server::default();
     server.note_callback();
     let memory = Memory {
-        role: Some(PgRole::Primary),
+        role: PgRole::Primary.into(),
         server,
         began: Some(MonoTime(0)),
         ..Memory::default()
@@ -249,6 +249,6 @@ pub(crate) fn candidate(dynamic: serde_json::Value) -> Fixture {
     scene.sample().in_recovery = true;
     scene.sample().wal_senders.clear();
     scene.seen.postgres.signal_file = true;
-    scene.memory.role = Some(PgRole::Replica);
+    scene.memory.role.become_replica();
     scene
 }

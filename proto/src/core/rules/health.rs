@@ -28,7 +28,7 @@ pub fn take_note(cx: &mut Context) {
 
 /// Processes a request for another leader while the disk hangs, when the rules for a running server are not reached.
 pub fn hand_over_without_disk(cx: &mut Context) -> Option<Reason> {
-    let leads = cx.tenure().is_some() && cx.memory.role == Some(PgRole::Primary) && cx.alive();
+    let leads = cx.tenure().is_some() && cx.memory.role.is(PgRole::Primary) && cx.alive();
     let silent =
         matches!(&cx.seen.postgres.data_dir, DataDir::Unreadable(why) if why == DISK_SILENT);
     (leads && silent && cx.request().is_some()).then(|| handover::decide(cx))?

@@ -78,7 +78,7 @@ impl Checked<'_> {
         let Self { o, m, .. } = self;
         let primary = match &o.postgres.sql {
             Sql::Sample(sample) => !sample.in_recovery,
-            _ => m.role == Some(PgRole::Primary) && !o.postgres.signal_file,
+            _ => m.role.is(PgRole::Primary) && !o.postgres.signal_file,
         };
         primary
             && matches!(o.postgres.process, Process::Alive { .. })
@@ -89,7 +89,7 @@ impl Checked<'_> {
     /// Whether the agent is responsible for the server's role.
     fn is_managed(&self) -> bool {
         let Self { o, m, s, d } = self;
-        let unpublished = m.bootstrap.making || o.postgres.data_dir.never_presented();
+        let unpublished = m.bootstrap.is_making() || o.postgres.data_dir.never_presented();
         let waits = matches!(
             d.reason,
             Reason::EtcdNeverRead
@@ -97,7 +97,7 @@ impl Checked<'_> {
                 | Reason::LivesInOldStore { .. }
                 | Reason::FinishBootstrap
         );
-        o.guardian.alive && !(s.cluster.pause || m.bootstrap.made || unpublished || waits)
+        o.guardian.alive && !(s.cluster.pause || m.bootstrap.is_made() || unpublished || waits)
     }
 
     fn is_fenced(&self) -> bool {

@@ -55,9 +55,7 @@ pub fn lease_goal(cx: &mut Context) -> LeaseGoal {
         let every = Duration::from_millis(native.renew_ms);
         (every, Duration::ZERO, Duration::ZERO)
     };
-    cx.memory.stalls.extend_every = every;
-    let shortest = cx.memory.stalls.lease_wanted.get_or_insert(length);
-    *shortest = length.min(*shortest);
+    cx.memory.stalls.lease_ordered(length, every);
     match &view.record {
         Some(entry) if entry.record.state == RecordState::Held => LeaseGoal::Record {
             ttl,
@@ -83,26 +81,23 @@ pub fn lease_goal(cx: &mut Context) -> LeaseGoal {
 /// replaced later, but before `ttl`.
 fn lengths(cx: &mut Context, view: &ClusterView, may_be_quiet: bool) -> (Duration, Duration) {
     let member_lost = has_lost_a_member(cx);
+    cx.memory.stalls.members_checked(member_lost);
     let (config, now) = (&cx.settings.cluster, cx.seen.now);
     let (native, ttl) = (&config.native, config.timing.ttl());
-    let stalls = &mut cx.memory.stalls;
     // A leader that is alone, or has an absent member, cannot rely on failsafe mode in an etcd
     // outage, so it gets a longer lease. Being alone counts only after a while, because every new
     // cluster starts with one member.
-    let alone = view.members.len() < 2;
-    stalls.alone_since = alone.then(|| stalls.alone_since.unwrap_or(now));
-    let stays_alone = stalls
-        .alone_since
-        .is_some_and(|at| now.since(at) >= ttl / 6);
+    let alone_for = cx.memory.stalls.note_alone(view.members.len() < 2, now);
+    let stays_alone = alone_for.is_some_and(|time| time >= ttl / 6);
     let no_consent =
         config.failsafe_mode.is_none() && (stays_alone || failsafe::absent(view).next().is_some());
     let stalls = cx.memory.stalls;
     let lately = |at| is_recent(cx, at);
     let lease_ms = if !native.adaptive || !may_be_quiet {
         native.lease_ms
-    } else if lately(stalls.last_at) || no_consent || member_lost {
+    } else if lately(stalls.last_at()) || no_consent || member_lost {
         long_lease_ms(config)
-    } else if lately(stalls.took_over_at) {
+    } else if lately(stalls.took_over_at()) {
         // Use a longer lease after a takeover: the load that stalled the previous leader may move
         // to this member.
         native.lease_ms + native.patience.0
@@ -127,14 +122,13 @@ fn has_lost_a_member(cx: &mut Context) -> bool {
     let hands_over =
         cx.request().is_some() && !super::preparation::is_working(cx, PlannedChange::Switchover);
     if !missed || !cx.settings.cluster.native.adaptive || hands_over {
-        cx.memory.stalls.member_lost = false;
         return false;
     }
     let whom = peers::present(cx);
     if cx.seen.dcs.confirmed {
         peers::poll(cx, &whom, SILENCE);
     }
-    let was_lost = cx.memory.stalls.member_lost;
+    let was_lost = cx.memory.stalls.member_lost();
     let is_silent = |answer: &PeerAnswer| {
         answer.status.is_none() && (was_lost || !answer.open || now >= answer.asked_at + SILENCE)
     };
@@ -145,6 +139,5 @@ fn has_lost_a_member(cx: &mut Context) -> bool {
     if !lost {
         cx.wake_in(SILENCE / 4);
     }
-    cx.memory.stalls.member_lost = lost;
     lost
 }

@@ -43,7 +43,7 @@ fn a_primary_with_an_unreadable_data_directory_is_stopped() {
 fn a_restart_as_primary_is_cancelled_when_another_member_leads() {
     let is_cancelled = |as_standby| {
         let mut scene = resumed(1).key("leader", "b");
-        scene.memory.role = Some(PgRole::Demoted);
+        scene.memory.role = PgRole::Demoted.into();
         scene.seen.postgres.sql = Sql::Rejecting;
         scene.seen.postgres.signal_file = as_standby;
         scene.seen.job = Some(RunningJob {

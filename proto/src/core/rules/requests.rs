@@ -19,22 +19,10 @@ const PATIENCE: Duration = Duration::from_secs(5);
 
 /// Records new requests and forgets completed ones.
 pub fn take_note(cx: &mut Context) {
-    let since = |before: Option<Asked>, id: Option<u64>| {
-        let id = id?;
-        let new = Asked {
-            id,
-            since: cx.seen.now,
-            start: None,
-        };
-        Some(before.filter(|asked| asked.id == id).unwrap_or(new))
-    };
     let requests = &cx.seen.requests;
     let restart = requests.restart.as_ref().map(|request| request.id);
     let copy = requests.reinitialize.as_ref().map(|request| request.id);
-    let restart = restart.filter(|id| cx.memory.requests.restart_done != Some(*id));
-    let copy = copy.filter(|id| cx.memory.requests.copy_done != Some(*id));
-    cx.memory.requests.restart = since(cx.memory.requests.restart, restart);
-    cx.memory.requests.copy = since(cx.memory.requests.copy, copy);
+    cx.memory.requests.observe(restart, copy, cx.seen.now);
 }
 
 /// Whether the request is too old to start. The agent may have stalled since it arrived.
@@ -62,14 +50,11 @@ pub fn of_a_silent_server(cx: &mut Context) -> Option<Reason> {
 /// Whether to cancel the start of a standby because a restart was requested after it began. A start that began after
 /// the request counts as the restart.
 pub fn replace(cx: &mut Context, running: &RunningJob) -> bool {
-    let waits = matches!(running.job, Job::StartStandby { .. });
-    let Some(asked) = cx.memory.requests.restart.as_mut().filter(|_| waits) else {
-        return false;
-    };
-    if running.started >= asked.since {
-        asked.start = Some(running.id);
-    }
-    asked.start != Some(running.id)
+    matches!(running.job, Job::StartStandby { .. })
+        && cx
+            .memory
+            .requests
+            .standby_starts(running.id, running.started)
 }
 
 /// Responds to a restart request when the start job that served it has ended in any way.
@@ -77,7 +62,7 @@ pub fn answer_start(cx: &mut Context, id: JobId, up: bool) {
     let asked = cx
         .memory
         .requests
-        .restart
+        .restart()
         .filter(|asked| asked.start == Some(id));
     let outcome = match up {
         true => RequestOutcome::Done,
@@ -123,9 +108,9 @@ pub fn refuse_what_waits(cx: &mut Context, reason: &Reason) {
     let restart = cx
         .memory
         .requests
-        .restart
+        .restart()
         .filter(|a| a.start.is_none() && !restarts);
-    let copy = cx.memory.requests.copy.filter(|_| !copies);
+    let copy = cx.memory.requests.copy().filter(|_| !copies);
     let waiting = [
         restart.map(|asked| (OperatorRequest::Restart(asked.id), asked)),
         copy.map(|asked| (OperatorRequest::Reinitialize(asked.id), asked)),
@@ -156,14 +141,8 @@ pub fn refuse_restart(cx: &mut Context, id: u64, why: String) {
 
 fn done(cx: &mut Context, request: OperatorRequest, outcome: RequestOutcome) {
     match request {
-        OperatorRequest::Restart(id) => {
-            cx.memory.requests.restart_done = Some(id);
-            cx.memory.requests.restart = None;
-        }
-        OperatorRequest::Reinitialize(id) => {
-            cx.memory.requests.copy_done = Some(id);
-            cx.memory.requests.copy = None;
-        }
+        OperatorRequest::Restart(id) => cx.memory.requests.restart_answered(id),
+        OperatorRequest::Reinitialize(id) => cx.memory.requests.copy_answered(id),
         OperatorRequest::ScheduledRestart => {}
     }
     cx.push(Action::Answer { request, outcome });
@@ -195,13 +174,13 @@ fn prepared(cx: &mut Context, now: bool, budget: Budget) -> Option<Result<(), St
 /// Carries out the restart that is asked for or due, if there is one.
 pub fn requested_restart(cx: &mut Context) -> Option<Reason> {
     let requested =
-        cx.memory.requests.restart.is_some() || cx.seen.requests.scheduled_restart.is_some();
+        cx.memory.requests.restart().is_some() || cx.seen.requests.scheduled_restart.is_some();
     if requested && !configure::before_restart(cx) {
         return None;
     }
     let request = match cx.seen.requests.restart.clone() {
-        Some(request) if cx.memory.requests.restart_done == Some(request.id) => return None,
-        Some(_) if is_late(cx, cx.memory.requests.restart) && !is_preparing(cx) => return None,
+        Some(request) if cx.memory.requests.is_restart_done(request.id) => return None,
+        Some(_) if is_late(cx, cx.memory.requests.restart()) && !is_preparing(cx) => return None,
         Some(request) => {
             if let Err(why) = prepared(cx, request.now, Budget::of_request(request.wait))? {
                 refuse_restart(cx, request.id, why);
@@ -271,7 +250,7 @@ fn scheduled_restart(cx: &mut Context) -> Option<Option<u64>> {
 
 pub fn requested_reinit(cx: &mut Context, leader: &MemberName) -> Option<Reason> {
     let request = cx.seen.requests.reinitialize.clone()?;
-    if cx.memory.requests.copy_done == Some(request.id) || is_late(cx, cx.memory.requests.copy) {
+    if cx.memory.requests.is_copy_done(request.id) || is_late(cx, cx.memory.requests.copy()) {
         return None;
     }
     let leading = cx.upstream_of(leader)?;

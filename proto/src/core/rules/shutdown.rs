@@ -8,7 +8,7 @@ use super::steps::{release, successor};
 use crate::core::decision::{Action, LogLevel};
 use crate::core::judge::tenure::Lock;
 use crate::core::reason::Reason;
-use crate::core::seen::{Job, Process, SteppingDown, StopMode, StopReason, Urgency};
+use crate::core::seen::{Job, Process, StopMode, StopReason, Urgency};
 use crate::dcs::{PlannedChange, Trouble};
 use crate::time::MonoTime;
 use crate::wal::{Lsn, Timeline};
@@ -133,10 +133,7 @@ fn has_lost_its_standbys(cx: &Context) -> bool {
 
 /// Releases the lock and exits, once PostgreSQL is down.
 fn release_and_exit(cx: &mut Context) -> Reason {
-    let down = cx
-        .memory
-        .stepping_down
-        .get_or_insert(SteppingDown::at(cx.seen.now));
+    let down = release::for_exit(cx);
     let (since, position) = (down.since(), down.shutdown().or_else(|| last_shutdown(cx)));
     cx.keep_leading = false;
     let ours = matches!(cx.lock, Lock::Mine(_) | Lock::Inherited);

@@ -3,7 +3,9 @@
 //! Every fact says how old it is where that matters, and "unknown" is a value of its own, never the
 //! same as "none" (guarantee S11).
 
-use super::{Finished, Health, Job, LocalPostgres, OperatorRequests, PeerAnswer, Phase};
+use super::{
+    Finished, Health, Job, LocalPostgres, OperatorRequests, PeerAnswer, PeerStatus, Phase,
+};
 use crate::dcs::txn::TxnOutcome;
 use crate::dcs::{ClusterView, CutOffRecord};
 use crate::ids::{Epoch, JobId, LeaseId, MemberName, Revision, SystemId};
@@ -76,6 +78,18 @@ impl Observation {
             let answer = answer.merged(self.peers.remove(&name), now);
             self.peers.insert(name, answer);
         }
+    }
+
+    /// The last response of each member whose request [is recent](PeerAnswer::is_recent). For judgements outside a
+    /// decision, which cannot query the members.
+    pub fn recent_statuses(
+        &self,
+        max_age: Duration,
+    ) -> impl Iterator<Item = (&MemberName, &PeerStatus)> {
+        self.peers
+            .iter()
+            .filter(move |(_, answer)| answer.is_recent(self.now, max_age))
+            .filter_map(|(name, answer)| Some((name, answer.last_status()?)))
     }
 }
 

@@ -109,6 +109,11 @@ impl PeerAnswer {
         }
     }
 
+    /// Whether the request is open, or has ended less than `max_age` ago.
+    pub fn is_recent(&self, now: MonoTime, max_age: Duration) -> bool {
+        now < self.ends_at() + max_age
+    }
+
     /// The response to this request or, while that is open, the late response to the one before.
     pub fn last_status(&self) -> Option<&PeerStatus> {
         self.previous.as_deref().unwrap_or(self).status.as_ref()

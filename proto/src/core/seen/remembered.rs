@@ -41,4 +41,15 @@ impl Remembered {
     pub fn address(&self, name: &MemberName) -> Option<&String> {
         self.joining.get(name).or_else(|| self.listed.get(name))
     }
+
+    /// Whether the remembered lease is of the same leadership as `record`, and longer.
+    pub fn has_longer_lease(&self, record: &LeaseRecord) -> bool {
+        let old = self.record.as_ref();
+        old.is_some_and(|old| old.epoch == record.epoch && old.l_ms > record.l_ms)
+    }
+
+    /// The takeover wait of the remembered lease, in milliseconds.
+    pub fn wait_ms(&self) -> Option<u64> {
+        self.record.as_ref().map(LeaseRecord::wait_ms)
+    }
 }

@@ -18,15 +18,9 @@ use std::time::Duration;
 const STARTS_BEFORE_STEPPING_ASIDE: u32 = 3;
 
 pub fn decide(cx: &mut Context) -> Reason {
-    if cx.memory.role.is_none() {
-        // The agent has just started. Without a signal file the server may have been a primary; it is started in
-        // recovery first.
+    if cx.memory.role.is_unknown() {
         let replica = cx.seen.postgres.signal_file;
-        cx.memory.role = Some(if replica {
-            PgRole::Replica
-        } else {
-            PgRole::Demoted
-        });
+        cx.memory.role.found_stopped(replica);
         if !replica {
             cx.memory.leading.was_primary();
         }
@@ -70,7 +64,7 @@ fn paused(cx: &mut Context) -> Reason {
             return reason;
         }
         // During a pause, PostgreSQL is started automatically only if we stopped it for a switchover or a rewind.
-        let demoted = cx.memory.role == Some(PgRole::Demoted) && cx.memory.seen_job.is_some();
+        let demoted = cx.memory.role.is(PgRole::Demoted) && cx.memory.seen_job.is_some();
         let rewinds = matches!(
             cx.memory.rejoin.state(),
             RewindState::Need | RewindState::Done
@@ -87,7 +81,7 @@ fn paused(cx: &mut Context) -> Reason {
 /// either primary before the pause ends (guarantees S2, S3).
 fn requested_restart(cx: &mut Context) -> Option<Reason> {
     let request = cx.seen.requests.restart.as_ref()?;
-    if cx.memory.requests.restart_done == Some(request.id) {
+    if cx.memory.requests.is_restart_done(request.id) {
         return None;
     }
     let failover = cx.view().and_then(|view| view.failover.as_ref());
@@ -105,7 +99,7 @@ fn requested_restart(cx: &mut Context) -> Option<Reason> {
 
 /// Disks are usually reverted in pause. The standbys show that even if the last position has not reached etcd.
 fn restart_as_primary(cx: &mut Context, id: u64) -> Option<Reason> {
-    let asked_at = cx.memory.requests.restart?.since;
+    let asked_at = cx.memory.requests.restart()?.since;
     let round = peers::once(cx, &peers::present(cx), asked_at).filter(peers::Round::is_complete);
     if round.is_none() || cx.seen.postgres.sql_at < asked_at {
         cx.probe(Duration::from_millis(100));
@@ -127,7 +121,7 @@ fn restart_as_primary(cx: &mut Context, id: u64) -> Option<Reason> {
 }
 
 fn too_early(cx: &mut Context) -> Option<Reason> {
-    if cx.memory.requests.restart.is_some() {
+    if cx.memory.requests.restart().is_some() {
         // A requested restart skips the delay: the operator has presumably fixed the cause.
         return None;
     }
@@ -163,9 +157,8 @@ fn leader_down(cx: &mut Context, tenure: Tenure) -> Reason {
 fn start_leader(cx: &mut Context, tenure: &Tenure) -> Reason {
     let control = cx.seen.postgres.control.as_ref();
     let was_primary = control.is_some_and(|control| control.state.is_of_a_primary());
-    let in_place = was_primary
-        && !cx.seen.postgres.signal_file
-        && matches!(cx.memory.role, Some(PgRole::Primary | PgRole::Promoted));
+    let in_place =
+        was_primary && !cx.seen.postgres.signal_file && cx.memory.role.is_primary_or_promoted();
     if cx.settings.cluster.standby_cluster.is_some() {
         upstream::start(cx, Source::Outside);
         return Reason::StartStandby {

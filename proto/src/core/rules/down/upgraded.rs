@@ -17,7 +17,7 @@ pub fn claim_before_start(cx: &mut Context) -> Option<Reason> {
     if !awaits_response(cx) {
         let complete = Complete::after_upgrade(cx)?;
         let admitted = claim::admit(cx, Excluded::lock_is_free(cx)?).ok()?;
-        cx.memory.role = Some(PgRole::Primary);
+        cx.memory.role.become_primary();
         admitted.claim(cx, &complete);
     }
     Some(Reason::Claim {
@@ -28,5 +28,5 @@ pub fn claim_before_start(cx: &mut Context) -> Option<Reason> {
 /// The watch can show our claim before its response arrives, and only that starts the lease. At worst, the start waits
 /// until the transaction times out.
 fn awaits_response(cx: &Context) -> bool {
-    cx.memory.role == Some(PgRole::Primary) && cx.seen.in_flight.contains(&Task::Lock)
+    cx.memory.role.is(PgRole::Primary) && cx.seen.in_flight.contains(&Task::Lock)
 }

@@ -9,7 +9,6 @@ use crate::core::rules::steps::upstream;
 use crate::core::seen::{Receiver, SqlSample};
 use crate::dcs::MemberRecord;
 use crate::ids::MemberName;
-use crate::time::MonoTime;
 use std::time::Duration;
 
 /// Staggers the restarts: each standby waits this long for every member whose name sorts before its
@@ -20,31 +19,19 @@ const TURN: Duration = Duration::from_secs(4);
 /// How long this standby postpones its restart for a slot copy while another standby is down.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The delay between two copies on the same member. It doubles each time, up to half an hour, because an immediate
-/// retry would fail in the same way.
-const PAUSE: Duration = Duration::from_secs(30);
-
-/// The delay is reset after this long without a copy.
-const FORGET: Duration = Duration::from_secs(3600);
-
 /// Starts copying missing logical slots from the leader, when it is this standby's turn to restart.
 pub fn decide(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -> Option<Reason> {
     let view = cx.view().filter(|_| cx.seen.dcs.confirmed)?;
     let missing = slots::to_copy(&cx.slot_input(view, sample));
     if missing.is_empty() {
-        cx.memory.logical_slots.missing_since = None;
+        cx.memory.logical_slots.found_complete();
         return None;
     }
-    let since = *cx
-        .memory
-        .logical_slots
-        .missing_since
-        .get_or_insert(cx.seen.now);
-    let waited = cx.seen.now.since(since);
+    let waited = cx.memory.logical_slots.found_missing(cx.seen.now);
     if cx
         .memory
         .logical_slots
-        .no_copy_before
+        .no_copy_before()
         .is_some_and(|at| cx.seen.now < at)
     {
         return None;
@@ -86,15 +73,4 @@ fn serves(member: &MemberRecord) -> bool {
         Some("streaming" | "in archive recovery") => true,
         _ => false,
     }
-}
-
-/// Starts the delay after a copy, whatever its result.
-pub fn pause(cx: &mut Context) {
-    let lately = |at: MonoTime| cx.seen.now.since(at) < FORGET;
-    let copies = match cx.memory.logical_slots.no_copy_before {
-        Some(at) if lately(at) => cx.memory.logical_slots.copies,
-        _ => 0,
-    };
-    cx.memory.logical_slots.copies = copies.saturating_add(1);
-    cx.memory.logical_slots.no_copy_before = Some(cx.seen.now + PAUSE * (1 << copies.min(6)));
 }

@@ -1,6 +1,6 @@
 //! Rules for a running server while another member is the leader.
 
-pub mod logical_slots;
+mod logical_slots;
 mod quorum_failover;
 mod suspicion;
 mod switchover;
@@ -34,12 +34,12 @@ pub fn decide(cx: &mut Context, leader: &MemberName) -> Reason {
             me: cx.settings.me.clone(),
         };
     }
-    if cx.memory.role == Some(PgRole::StandbyLeader) {
+    if cx.memory.role.is(PgRole::StandbyLeader) {
         // We were replaced as standby leader while the agent was stalled. Callbacks may have to move a virtual IP
         // address.
         cx.callback("on_role_change", PgRole::Replica);
     }
-    cx.memory.role = Some(PgRole::Replica);
+    cx.memory.role.become_replica();
     if let Some(reason) = requests::requested_restart(cx) {
         return reason;
     }

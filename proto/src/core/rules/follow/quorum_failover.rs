@@ -59,7 +59,7 @@ pub fn consider(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -> Op
     let votes = may_vote(view, &cx.settings.me, cx.seen.postgres.wal_epoch)
         && !sample.closed
         // Guarantee S23: only the leader race asks the other members whether etcd was restored.
-        && !cx.memory.etcd.unproved
+        && !cx.memory.etcd.is_unproved()
         && sample.timeline.is_some_and(|mine| of_a_leader(view, mine));
     // Until its first renewal, a leader that has switched from `/leader` may not know that it can be cut off.
     // The switch leaves that key without an etcd lease.

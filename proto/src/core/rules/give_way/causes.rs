@@ -104,10 +104,11 @@ fn stall(cx: &Context) -> Option<Finding> {
     let (config, now) = (&cx.settings.cluster, cx.seen.now);
     let (trouble, since) = health::trouble(&cx.seen.health, config, now)?;
     let limit = health::takeover_at((trouble, since), config)?.since(since);
-    let serves = cx.memory.role == Some(PgRole::Primary) && cx.alive() && cx.seen.job.is_none();
+    let serves = cx.memory.role.is(PgRole::Primary) && cx.alive() && cx.seen.job.is_none();
     // If overload has stalled the postmaster, the same load would stall the next leader.
     let lately = |at| at >= since && now.since(at) < config.timing.ttl() / 3;
-    let overloaded = trouble == Trouble::NoSessions && cx.memory.stalls.last_at.is_some_and(lately);
+    let overloaded =
+        trouble == Trouble::NoSessions && cx.memory.stalls.last_at().is_some_and(lately);
     let refused = cx
         .outcome(Task::Failover)
         .is_some_and(|last| now.since(last.at) < config.timing.loop_wait());

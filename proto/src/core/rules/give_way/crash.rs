@@ -6,7 +6,7 @@
 use crate::core::decision::LogLevel;
 use crate::core::rules::context::Context;
 use crate::core::rules::steps::{peers, successor};
-use crate::dcs::{PgRole, RecordState};
+use crate::dcs::RecordState;
 use crate::ids::MemberName;
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ fn follows_a_failure(cx: &Context) -> bool {
 
 /// Whether the primary may hand over before `primary_start_timeout`.
 pub fn may_hand_over(cx: &Context) -> bool {
-    matches!(cx.memory.role, Some(PgRole::Primary | PgRole::Promoted))
+    cx.memory.role.is_primary_or_promoted()
         && !cx.settings.cluster.primary_start_timeout_chosen
         && !follows_a_failure(cx)
         && successor::costs_nothing(cx)

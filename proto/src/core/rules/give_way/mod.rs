@@ -21,7 +21,7 @@ use crate::ids::MemberName;
 use crate::time::MonoTime;
 
 pub fn decide(cx: &mut Context) -> Option<Reason> {
-    if cx.tenure().is_none() || !cx.seen.dcs.confirmed || cx.memory.bootstrap.made {
+    if cx.tenure().is_none() || !cx.seen.dcs.confirmed || cx.memory.bootstrap.is_made() {
         return None;
     }
     causes::findings(cx).find_map(|(cause, since, limit)| {

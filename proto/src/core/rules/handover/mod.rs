@@ -28,8 +28,8 @@ use crate::core::judge::election;
 use crate::core::judge::tenure::Lock;
 use crate::core::judge::transactions;
 use crate::core::reason::{Reason, Trigger};
-use crate::core::seen::{Handover, Job, Refusal, RunningJob, Sql, StopMode, StopReason, Task};
-use crate::dcs::{FailoverRecord, PgRole, PlannedChange};
+use crate::core::seen::{Handover, Job, RunningJob, Sql, StopMode, StopReason, Task};
+use crate::dcs::{FailoverRecord, PlannedChange};
 use crate::ids::MemberName;
 use crate::time::MonoTime;
 use crate::wal::{Lsn, Timeline};
@@ -73,10 +73,7 @@ pub fn decide(cx: &mut Context) -> Option<Reason> {
         {
             let why = String::from("the request was cancelled");
             cx.log(LogLevel::Info, format!("not handing over: {why}"));
-            cx.memory.leader_request.refused = Some(Refusal {
-                request: handover.request,
-                why,
-            });
+            cx.memory.leader_request.refuse(handover.request, why);
         }
         return None;
     };
@@ -111,10 +108,9 @@ pub fn note_stop(cx: &mut Context, shutdown: Option<(Timeline, Lsn)>, at: MonoTi
 /// Removes the request from etcd, and keeps the reason for the caller.
 pub fn refuse(cx: &mut Context, record: &FailoverRecord, why: String) -> Reason {
     cx.memory.handover = None;
-    cx.memory.leader_request.refused = Some(Refusal {
-        request: record.modified,
-        why: why.clone(),
-    });
+    cx.memory
+        .leader_request
+        .refuse(record.modified, why.clone());
     cx.write(Task::Failover, transactions::clear_failover(record));
     Reason::HandoverRefused { why }
 }
@@ -123,8 +119,7 @@ pub fn is_refused(cx: &Context, record: &FailoverRecord) -> bool {
     let refused = cx
         .memory
         .leader_request
-        .refused
-        .as_ref()
+        .refused()
         .map(|refused| refused.request);
     refused == Some(record.modified)
 }
@@ -132,7 +127,7 @@ pub fn is_refused(cx: &Context, record: &FailoverRecord) -> bool {
 /// Refuses a request that the leader could not start within [`PATIENCE`], for whatever reason.
 pub fn refuse_what_waits(cx: &mut Context) {
     let Some(record) = cx.view().and_then(|view| view.failover.as_ref()) else {
-        cx.memory.leader_request.seen = None;
+        cx.memory.leader_request.gone();
         return;
     };
     let since = (cx.memory.leader_request).seen_since(record.modified, cx.seen.now);
@@ -186,9 +181,7 @@ fn remember(cx: &mut Context, record: &FailoverRecord) {
             h.candidate.is_some() && h.candidate == record.candidate
         });
         if chosen.is_none() || !record.is_switchover() {
-            cx.memory
-                .preparation
-                .take_if(|begun| begun.change == PlannedChange::Switchover);
+            preparation::forget_switchover(cx);
         }
         let (since, may_choose_again) = chosen.map_or((now, record.candidate.is_none()), |h| {
             (h.since, h.may_choose_again)
@@ -515,10 +508,9 @@ fn back(cx: &mut Context, candidate: &MemberName) -> Reason {
         candidate: candidate.to_string(),
     };
     if let Some(record) = cx.view().and_then(|v| v.failover.as_ref()) {
-        cx.memory.leader_request.refused = Some(Refusal {
-            request: record.modified,
-            why: reason.to_string(),
-        });
+        cx.memory
+            .leader_request
+            .refuse(record.modified, reason.to_string());
         cx.write(Task::Failover, transactions::clear_failover(record));
     }
     if let Some(running) = &cx.seen.job {
@@ -530,7 +522,7 @@ fn back(cx: &mut Context, candidate: &MemberName) -> Reason {
     }
     cx.memory.handover = None;
     if cx.settings.cluster.standby_cluster.is_none() {
-        cx.memory.role = Some(PgRole::Primary);
+        cx.memory.role.become_primary();
     }
     cx.wake_in(Duration::from_millis(1));
     reason

@@ -57,7 +57,11 @@ fn remove_abandoned_leader_key(cx: &mut Context) {
         return;
     };
     // The disk forgets the lost lease when it has ended, and the leader's traces expire with its member key.
-    let watched = cx.memory.etcd.missing_since.max(cx.seen.dcs.watching_since);
+    let watched = cx
+        .memory
+        .etcd
+        .missing_since()
+        .max(cx.seen.dcs.watching_since);
     let after_ttl = watched.map(|since| since + cx.settings.cluster.timing.ttl());
     let end = outdated::lost_lease_ends(cx).or(after_ttl);
     if let Some(leader) = &view.leader

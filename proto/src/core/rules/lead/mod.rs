@@ -36,7 +36,7 @@ pub fn decide(cx: &mut Context, tenure: Tenure) -> Reason {
     if sample.in_recovery {
         return promotion::promote(cx, tenure);
     }
-    cx.memory.role = Some(PgRole::Primary);
+    cx.memory.role.become_primary();
     cx.memory.leading.was_primary();
     if let Some(reason) = hand_over(cx) {
         return reason;
@@ -92,14 +92,14 @@ fn paused(cx: &mut Context) -> Reason {
             };
             return promotion::promote(cx, tenure);
         }
-        if matches!(cx.memory.role, Some(PgRole::Promoted)) {
+        if cx.memory.role.is(PgRole::Promoted) {
             return Reason::PromotionPending;
         }
         return release::begin(cx, None, Reason::ReleasedInPause);
     }
     if cx.is_primary() {
         cx.memory.leading.note_request(false);
-        cx.memory.role = Some(PgRole::Primary);
+        cx.memory.role.become_primary();
         if let Some(reason) = hand_over(cx) {
             return reason;
         }

@@ -3,7 +3,7 @@
 
 use crate::core::judge::standby_names::is_replicated;
 use crate::core::rules::context::Context;
-use crate::core::seen::{Job, Phase, Recovered, Sql, SqlSample};
+use crate::core::seen::{Job, Phase, Sql, SqlSample};
 use crate::dcs::PgRole;
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use std::time::Duration;
 /// PostgreSQL restarts itself, and when a new agent finds a running primary.
 pub fn unready_while_recovering(cx: &mut Context) {
     if cx.sample().is_some_and(|sample| sample.in_recovery) {
-        cx.memory.recovered = Recovered::default();
+        cx.memory.recovered.end();
     }
     if !cx.replicates_synchronously() {
         return;
@@ -22,10 +22,10 @@ pub fn unready_while_recovering(cx: &mut Context) {
     if let Some(sample) = cx.sample().filter(|sample| !sample.in_recovery)
         && cx.memory.sync.has_new_checkpointer(sample.checkpointer)
     {
-        cx.memory.recovered = Recovered::default();
+        cx.memory.recovered.end();
         cx.memory.recovered.begin();
     }
-    let primary = cx.memory.role == Some(PgRole::Primary);
+    let primary = cx.memory.role.is(PgRole::Primary);
     let recovers = match &cx.seen.job {
         Some(running) => match running.job {
             Job::StartPrimary { .. } => true,
@@ -41,8 +41,8 @@ pub fn unready_while_recovering(cx: &mut Context) {
             let recovers = cx.alive()
                 && closed
                 && !cx.seen.postgres.signal_file
-                && (primary || cx.memory.role.is_none());
-            if recovers || (cx.memory.role.is_none() && cx.is_primary()) {
+                && (primary || cx.memory.role.is_unknown());
+            if recovers || (cx.memory.role.is_unknown() && cx.is_primary()) {
                 cx.memory.recovered.begin();
             }
             recovers
@@ -66,7 +66,7 @@ pub fn unready_after_crash(cx: &mut Context, sample: &SqlSample) -> bool {
         return false;
     };
     if is_replicated(sample, target) {
-        cx.memory.recovered = Recovered::default();
+        cx.memory.recovered.end();
         cx.unready = None;
         return false;
     }

@@ -33,8 +33,8 @@ pub fn decide(cx: &mut Context, sample: &SqlSample) -> Reason {
     let Some(remote) = &cx.settings.cluster.standby_cluster else {
         return Reason::NotLookedYet;
     };
-    if cx.memory.role != Some(PgRole::StandbyLeader) {
-        cx.memory.role = Some(PgRole::StandbyLeader);
+    if !cx.memory.role.is(PgRole::StandbyLeader) {
+        cx.memory.role.become_standby_leader();
         cx.push(Action::Callback {
             event: "on_role_change".into(),
             role: PgRole::StandbyLeader.as_str().into(),

@@ -202,10 +202,7 @@ fn in_pause_clients_are_admitted_once_a_quorum_has_the_recovered_wal() {
 #[test]
 fn an_agent_that_is_restarted_during_crash_recovery_holds_clients_back() {
     let mut scene = behind();
-    scene.memory = Memory {
-        role: None,
-        ..Memory::default()
-    };
+    scene.memory = Memory::default();
     let open = std::mem::replace(&mut scene.seen.postgres.sql, Sql::Rejecting);
     let (held, memory) = scene.unready();
     assert!(held.is_some(), "while it recovers");

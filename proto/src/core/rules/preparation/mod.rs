@@ -83,6 +83,13 @@ pub fn is_working(cx: &Context, change: PlannedChange) -> bool {
     preparation.is_some_and(|it| it.change == change && it.ready_at.is_none()) && serves_clients(cx)
 }
 
+/// Forgets the preparation of a switchover that another request has replaced.
+pub fn forget_switchover(cx: &mut Context) {
+    cx.memory
+        .preparation
+        .take_if(|begun| begun.change == PlannedChange::Switchover);
+}
+
 /// Forgets a preparation whose request is gone. Runs before the rules in every decision.
 pub fn take_note(cx: &mut Context) {
     let Some(preparation) = &mut cx.memory.preparation else {

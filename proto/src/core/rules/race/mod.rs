@@ -14,7 +14,7 @@ use crate::core::decision::LogLevel;
 use crate::core::judge::election::{Elected, Proof, Race, Verdict};
 use crate::core::judge::{election, failsafe, lag, transactions};
 use crate::core::reason::Reason;
-use crate::core::seen::{Leading, PeerAnswer, SqlSample, Task};
+use crate::core::seen::{PeerAnswer, SqlSample, Task};
 use crate::dcs::{ClusterView, RecordState, SyncRecord};
 use crate::ids::MemberName;
 use crate::time::MonoTime;
@@ -177,7 +177,7 @@ fn contest(cx: &mut Context, sample: &SqlSample, since: MonoTime, admitted: Admi
     {
         outdated::remember(cx, epoch);
         // Guarantee S23: we were not the last primary after all.
-        cx.memory.leading = Leading::default();
+        cx.memory.leading.superseded();
         return claim::not_allowed("another member became the leader before etcd lost its data");
     }
     let answers: BTreeMap<MemberName, PeerAnswer> = round
@@ -225,7 +225,7 @@ fn without_asking(cx: &Context, race: &Race<'_>, sample: &SqlSample) -> Option<E
 fn matters(cx: &Context, race: &Race<'_>, elected: &Elected, name: &MemberName) -> bool {
     let owner = race.view.record.as_ref().map(|entry| &entry.record.owner);
     let is_lost_leader = race.last.leader.as_ref().or(owner) == Some(name);
-    if !outdated::knows_cluster(cx) || cx.memory.etcd.unproved {
+    if !outdated::knows_cluster(cx) || cx.memory.etcd.is_unproved() {
         // Guarantee S23: any member may know a later state than etcd.
         return true;
     }
@@ -251,7 +251,7 @@ fn matters(cx: &Context, race: &Race<'_>, elected: &Elected, name: &MemberName) 
 fn peers_to_ask(cx: &Context, race: &Race<'_>, sample: &SqlSample) -> peers::Whom {
     let mut whom = election::peers_to_ask(race);
     let owner = race.view.record.as_ref().map(|entry| &entry.record.owner);
-    let unsure = cx.memory.etcd.unproved || !outdated::knows_cluster(cx);
+    let unsure = cx.memory.etcd.is_unproved() || !outdated::knows_cluster(cx);
     if unsure || (owner == Some(&cx.settings.me) && cx.is_native()) {
         // Guarantee S23: if etcd was restored, its `/sync` does not name the members that know of a
         // later leader.

@@ -25,7 +25,7 @@ const PAUSE_FACTOR_MAX: u32 = 4;
 /// does this in every state, even during a pause, when an operator may request a failover.
 pub fn watch_leader(cx: &mut Context) {
     let Lock::Other(leader) = cx.lock.clone() else {
-        cx.memory.doubt = Default::default();
+        cx.memory.doubt.end();
         return;
     };
     let record = cx.view().and_then(|view| view.record.as_ref());
@@ -73,8 +73,9 @@ pub fn watch_leader(cx: &mut Context) {
     // A leader that has lost etcd is challenged even if it responds, because grants can be refused only for a free lock.
     // A renewal shows that these keys are not from a backup, if no heartbeat has, or if we remember a later state.
     let is_overdue = seen.is_some_and(|seen| cx.seen.now.since(seen) >= 4 * patience);
-    let unproved = cx.memory.etcd.unproved || outdated::remembers_longer_lease(cx, &entry.record);
-    let suspect = cx.memory.etcd.outdated.is_some() || (unproved && is_overdue);
+    let unproved =
+        cx.memory.etcd.is_unproved() || outdated::remembers_longer_lease(cx, &entry.record);
+    let suspect = cx.memory.etcd.is_outdated() || (unproved && is_overdue);
     if cx.seen.now >= until || signs.failsafe_request > signs.record || suspect {
         if cx.write(Task::Challenge, challenge) {
             cx.memory.doubt.challenged();

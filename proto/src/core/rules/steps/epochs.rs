@@ -13,7 +13,12 @@ pub fn note_epoch(cx: &mut Context) {
     let record = view.record.iter().map(|entry| entry.record.epoch);
     let cut_off_epochs = view.fences.values().map(|fence| fence.cut_off.epoch);
     let highest = record.chain(cut_off_epochs).max().unwrap_or_default();
-    cx.memory.epoch_seen = cx.memory.epoch_seen.max(highest);
+    note_used(cx, highest);
+}
+
+/// Remembers that a leader has used this epoch.
+pub fn note_used(cx: &mut Context, epoch: Epoch) {
+    cx.memory.epoch_seen = cx.memory.epoch_seen.max(epoch);
 }
 
 /// The highest epoch that we know from etcd, from our disk, or from having led.
@@ -94,7 +99,7 @@ pub fn claimant<'a>(cx: &Context<'a>) -> transactions::Claimant<'a> {
 /// number of seconds since 1970, which no earlier epoch has reached (guarantee S4).
 fn beyond_lost_epochs(cx: &Context) -> Epoch {
     let had_epochs = cx.remembered().is_some_and(|known| known.epoch > Epoch(0));
-    let lost = cx.memory.etcd.missing_since.is_some() || super::outdated::is_outdated(cx);
+    let lost = cx.memory.etcd.missing_since().is_some() || super::outdated::is_outdated(cx);
     Epoch(
         u64::try_from(cx.seen.wall.0 / 1000)
             .ok()

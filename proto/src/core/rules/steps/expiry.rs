@@ -17,20 +17,22 @@ const FROM_BACKUP: &str = "it comes from a backup of etcd";
 
 /// The request that has expired, with the reason for its caller. Must be called in every decision.
 pub fn expired<'a>(cx: &mut Context<'a>) -> Option<(&'a FailoverRecord, String)> {
-    let read_at = *cx.memory.leader_request.read_at.get_or_insert(cx.seen.now);
-    if let (None, Some((revision, _))) = (cx.view(), &mut cx.memory.leader_request.read) {
-        *revision = None;
+    let now = cx.seen.now;
+    let view = cx.view().filter(|_| cx.seen.dcs.confirmed);
+    let gap = cx.memory.leader_request.note_contact(view.is_some(), now);
+    if cx.view().is_none() {
+        cx.memory.leader_request.keys_lost();
     }
-    let (view, now) = (cx.view().filter(|_| cx.seen.dcs.confirmed)?, cx.seen.now);
-    cx.memory.leader_request.read_at = Some(now);
-    let inherited = is_inherited(cx, view);
-    let restored = is_restored(cx, view);
+    let view = view?;
+    note_origin(cx, view);
+    let inherited = cx.memory.leader_request.is_inherited();
+    let restored = cx.memory.leader_request.is_restored();
     let request = view
         .failover
         .as_ref()
         .filter(|request| request.scheduled_at.is_none())?;
     let age = now.since(cx.memory.leader_request.seen_since(request.modified, now));
-    let unseen = unseen(cx, request, now.since(read_at));
+    let unseen = unseen(cx, request, gap);
     let prepared =
         request.is_switchover() && cx.memory.awaits_switchover() && cx.seen.job.is_none();
     // A failover may be the operator's way out while PostgreSQL is down (guarantee L15).
@@ -69,46 +71,26 @@ pub fn expired<'a>(cx: &mut Context<'a>) -> Option<(&'a FailoverRecord, String)>
     Some((request, format!("the request has expired, because {why}")))
 }
 
-/// Whether the request was already there when this agent first read etcd, so that its age is unknown, and we have not
-/// begun to serve it. The worst case: a request that is written while the leader's agent restarts is refused, too.
-fn is_inherited(cx: &mut Context, view: &ClusterView) -> bool {
+/// Notes whether the request is older than this agent, or comes from a backup of etcd.
+fn note_origin(cx: &mut Context, view: &ClusterView) {
     let is_served = is_served(cx);
     let known = &mut cx.memory.leader_request;
     let request = view.failover.as_ref().map(|request| request.modified);
-    if known.read.is_none() && cx.memory.without_etcd_at.is_some() {
-        known.inherited = request;
+    if cx.memory.without_etcd_at.is_some() {
+        known.found_at_start(request);
     }
-    known
-        .inherited
-        .take_if(|known| Some(*known) != request || is_served);
-    known.inherited.is_some()
-}
-
-/// Whether the request came with a replaced or restored etcd, and is not the one that we were serving. The worst case: a
-/// request that reaches such an etcd before this member does is refused, too.
-fn is_restored(cx: &mut Context, view: &ClusterView) -> bool {
-    let known = &mut cx.memory.leader_request;
-    let request = view.failover.as_ref().map(|request| request.modified);
-    if let Some((before, pending)) = known.read.replace((Some(view.revision), request))
-        && before.is_none_or(|before| view.revision < before)
-        && request != pending
-    {
-        known.restored = request;
-    }
-    known.restored = known.restored.filter(|_| known.restored == request);
-    known.restored.is_some()
+    known.note_read(view.revision, request, is_served);
 }
 
 /// For how long we lacked etcd before we found this request, if that was too long and we have not begun to serve it.
 /// `gap` is the time since the previous decision with etcd.
 fn unseen(cx: &mut Context, request: &FailoverRecord, gap: Duration) -> Option<Duration> {
     let is_served = is_served(cx);
-    let unseen = &mut cx.memory.leader_request.unseen;
+    let known = &mut cx.memory.leader_request;
     if gap >= UNSEEN_LIMIT {
-        *unseen = Some((request.modified, gap));
+        known.found_after_outage(request.modified, gap);
     }
-    unseen.take_if(|(revision, _)| *revision != request.modified || is_served);
-    unseen.map(|(_, gap)| gap)
+    known.outage_before(request.modified, is_served)
 }
 
 fn is_served(cx: &Context) -> bool {

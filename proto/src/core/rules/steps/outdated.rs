@@ -4,8 +4,8 @@
 use super::{epochs, peers};
 use crate::core::judge::{protocol, tenure};
 use crate::core::rules::context::Context;
-use crate::core::seen::{EtcdProgress, HeartbeatSeen, Remembered};
-use crate::dcs::{ClusterView, FailoverRecord, Initialize, LeaseRecord, RecordState};
+use crate::core::seen::{HeartbeatSeen, RecordRead, Remembered};
+use crate::dcs::{ClusterView, FailoverRecord, Initialize, LeaseRecord};
 use crate::ids::Epoch;
 use crate::ids::Revision;
 use crate::time::MonoTime;
@@ -19,95 +19,41 @@ pub fn take_note(cx: &mut Context) {
         .view()
         .filter(|view| view.revision != Revision::default() || cx.seen.dcs.confirmed)
     else {
-        (cx.memory.etcd.first, cx.memory.etcd.stored) = (None, None);
-        return;
+        return cx.memory.etcd.keys_lost();
     };
-    let (known, leads) = (cx.remembered(), cx.tenure().is_some());
-    let progress = &mut cx.memory.etcd;
-    let Some(entry) = view.record.as_ref().filter(|_| tenure::is_native(view)) else {
-        *progress = EtcdProgress {
-            missing_since: view
-                .record
-                .is_none()
-                .then(|| progress.missing_since.unwrap_or(cx.seen.now)),
-            stored: progress.stored,
-            ..EtcdProgress::default()
-        };
-        return;
+    let record = match &view.record {
+        None => return cx.memory.etcd.record_missing(cx.seen.now),
+        Some(_) if !tenure::is_native(view) => return cx.memory.etcd.record_unused(),
+        Some(entry) => &entry.record,
     };
-    let (epoch, seq) = (entry.record.epoch, entry.record.seq);
-    progress.missing_since = None;
-    progress.unproved |= progress.first.is_none() && known.is_some();
-    note_shortened_lease(progress, known, &entry.record, cx.seen.now);
-    // A leader that has not noticed a restore yet still sends heartbeats, so they do not overrule the disk.
-    let is_new = |beat: &HeartbeatSeen| {
-        cx.seen
-            .dcs
-            .watching_since
-            .is_some_and(|since| beat.at > since)
+    let watching_since = cx.seen.dcs.watching_since;
+    let is_new = |beat: &HeartbeatSeen| watching_since.is_some_and(|since| beat.at > since);
+    let is_heard = cx.seen.heartbeats.get(&record.owner).is_some_and(is_new);
+    let disk = cx.remembered();
+    let disk_is_later = disk.is_some_and(|known| remembers_later(known, view, record.epoch));
+    let read = RecordRead {
+        record,
+        sync: view.sync.modified,
+        disk,
+        disk_is_later,
+        // A leader that has not noticed a restore yet still sends heartbeats, so they do not overrule the disk.
+        is_confirmed: cx.tenure().is_some() || (is_heard && !disk_is_later),
     };
-    let is_heard = cx
-        .seen
-        .heartbeats
-        .get(&entry.record.owner)
-        .is_some_and(is_new);
-    let on_disk = known.is_some_and(|known| remembers_later(known, view, epoch));
-    // A release shows nothing, because its owner may never have corrected `/sync`.
-    let is_renewed_since = |old: (Epoch, u64)| {
-        old.0 != epoch || (old.1 != seq && entry.record.state != RecordState::Released)
-    };
-    if is_renewed_since(*progress.first.get_or_insert((epoch, seq)))
-        || leads
-        || (is_heard && !on_disk)
-    {
-        progress.unproved = false;
-    }
-    // With asynchronous replication `/sync` is absent, which is no sign of a restore.
-    let sync = view.sync.modified.unwrap_or(progress.newest.1);
-    let went_back = (epoch, sync) < progress.newest || (progress.unproved && on_disk);
-    // Once a running leader renews `/record`, etcd counts as current again.
-    if went_back && !is_renewed_since(*progress.outdated.get_or_insert((epoch, seq))) {
-        return;
-    }
-    (progress.newest, progress.outdated) = ((epoch, sync), None);
-}
-
-/// A backup from the same leadership looks current, but the lease may have grown since (guarantee S2x). That is possible
-/// if etcd was replaced under this agent, if `seq` has fallen, or if the disk remembers a longer lease. A renewal rules it out.
-fn note_shortened_lease(
-    progress: &mut EtcdProgress,
-    known: Option<&Remembered>,
-    record: &LeaseRecord,
-    now: MonoTime,
-) {
-    let is_possible = progress.newest.0 == record.epoch || was_longer(known, record);
-    let last = progress.last.replace((record.epoch, record.seq));
-    let has_fallen = last.is_some_and(|(epoch, seq)| epoch == record.epoch && seq > record.seq);
-    if has_fallen || (progress.first.is_none() && is_possible) {
-        progress.shortened_at = Some(now);
-        progress.wait_before_ms = progress.wait_before_ms.max(known.and_then(wait_ms));
-    } else if last != progress.last {
-        (progress.shortened_at, progress.wait_before_ms) = (None, None);
-    }
-}
-
-fn was_longer(known: Option<&Remembered>, record: &LeaseRecord) -> bool {
-    let old = known.and_then(|known| known.record.as_ref());
-    old.is_some_and(|old| old.epoch == record.epoch && old.l_ms > record.l_ms)
+    cx.memory.etcd.record_read(&read, cx.seen.now);
 }
 
 /// Whether `record` may be from a backup, and the disk has a longer lease of the same leader.
 pub fn remembers_longer_lease(cx: &Context, record: &LeaseRecord) -> bool {
-    cx.memory.etcd.shortened_at.is_some() && was_longer(cx.remembered(), record)
-}
-
-fn wait_ms(known: &Remembered) -> Option<u64> {
-    known.record.as_ref().map(LeaseRecord::wait_ms)
+    cx.memory.etcd.shortened_at().is_some()
+        && cx
+            .remembered()
+            .is_some_and(|known| known.has_longer_lease(record))
 }
 
 /// How long a lease that etcd no longer shows may last. None is longer than `ttl`, but a backup may have lowered that too.
 pub fn longest_lease(cx: &Context) -> Duration {
-    let seen = (cx.memory.etcd.wait_before_ms).max(cx.remembered().and_then(wait_ms));
+    let on_disk = cx.remembered().and_then(Remembered::wait_ms);
+    let seen = cx.memory.etcd.wait_before_ms().max(on_disk);
     Duration::from_millis(seen.unwrap_or(0)).max(cx.settings.cluster.timing.ttl())
 }
 
@@ -124,7 +70,7 @@ fn remembers_later(known: &Remembered, view: &ClusterView, epoch: Epoch) -> bool
 /// When a lease in a `/record` that has disappeared is over for certain (guarantee S2x). It may be a later and longer
 /// one than the disk remembers.
 pub fn lost_lease_ends(cx: &Context) -> Option<MonoTime> {
-    let since = cx.memory.etcd.missing_since?;
+    let since = cx.memory.etcd.missing_since()?;
     let ttl = cx.settings.cluster.timing.ttl();
     let Some(record) = cx.remembered().and_then(|known| known.record.as_ref()) else {
         // The key may have come and gone while we did not watch. A lease that is longer than `ttl` outlasts all traces.
@@ -157,8 +103,8 @@ fn has_traces_of_a_leader(cx: &Context) -> bool {
 /// After a restore of etcd, remembers the later epoch that a peer has reported, because the peer may not respond again.
 pub fn remember(cx: &mut Context, epoch: Epoch) {
     if epoch != Epoch::UNKNOWN && is_outdated(cx) {
-        cx.memory.epoch_seen = cx.memory.epoch_seen.max(epoch);
-        cx.memory.etcd.newest = cx.memory.etcd.newest.max((epoch, Default::default()));
+        epochs::note_used(cx, epoch);
+        cx.memory.etcd.epoch_reported(epoch);
     }
 }
 
@@ -168,7 +114,7 @@ pub fn is_outdated(cx: &Context) -> bool {
     let own = cx.sample().and_then(|sample| sample.timeline);
     // An unreadable state file may have recorded any epoch.
     let on_disk = cx.seen.postgres.cut_off_epoch.unwrap_or_default();
-    cx.memory.etcd.outdated.is_some()
+    cx.memory.etcd.is_outdated()
         || is_reported(cx)
         || is_later(view, epochs::highest_epoch(cx).max(on_disk), own)
         || peers::numbers_in_use(cx).any(|(epoch, timeline)| is_later(view, epoch, timeline))
@@ -180,7 +126,7 @@ fn is_reported(cx: &Context) -> bool {
         .seen
         .dcs
         .watching_since
-        .filter(|_| cx.memory.etcd.unproved);
+        .filter(|_| cx.memory.etcd.is_unproved());
     since.is_some_and(|since| {
         peers::received(cx, since)
             .answers()

@@ -180,7 +180,7 @@ pub fn refresh(cx: &mut Context, whom: &Whom, since: MonoTime) -> bool {
 /// awaited at all times. The worst case: such a member has failed, and still counts for [`RESPONSE_LIMIT`].
 pub fn recent(cx: &mut Context, whom: &Whom, since: MonoTime, max_age: Duration) -> Option<Round> {
     let (now, stored) = (cx.seen.now, &cx.seen.peers);
-    let is_newer = |a: &PeerAnswer, age| a.asked_at >= since && now < a.ends_at() + age;
+    let is_newer = |a: &PeerAnswer, age| a.asked_at >= since && a.is_recent(now, age);
     ask(cx, whom, FIRST_RESULTS, |a| is_newer(a, max_age));
     let counts =
         |a: &&PeerAnswer| is_newer(a, max_age) || (a.late && is_newer(a, max_age + RESPONSE_LIMIT));

@@ -24,10 +24,22 @@ pub fn begin_with(cx: &mut Context, down: SteppingDown, reason: Reason) -> Reaso
     reason
 }
 
+/// Notes that we step down because the agent exits, unless we are stepping down already. The caller orders the release.
+pub fn for_exit(cx: &mut Context) -> SteppingDown {
+    let down = SteppingDown::at(cx.seen.now);
+    *cx.memory.stepping_down.get_or_insert(down)
+}
+
+/// Keeps the end of WAL for the release, if PostgreSQL has stopped while we step down.
+pub fn note_stop(cx: &mut Context, shutdown: Option<(Timeline, Lsn)>) {
+    if let Some(down) = &mut cx.memory.stepping_down {
+        *down = down.after_shutdown(shutdown);
+    }
+}
+
 /// Reports the demotion to callbacks, which may move a virtual IP address, whatever happens to PostgreSQL next.
 pub fn report_demotion(cx: &mut Context) {
-    if matches!(cx.memory.role, Some(PgRole::Primary | PgRole::Promoted)) {
-        cx.memory.role = Some(PgRole::Demoted);
+    if cx.memory.role.demote() {
         cx.callback("on_role_change", PgRole::Demoted);
     }
 }

@@ -22,7 +22,7 @@ pub fn to_store(cx: &mut Context) -> Option<Box<Remembered>> {
         .remembered()
         .filter(|known| known.by_hand != by_hand || known.forked != forked)
     {
-        cx.memory.etcd.stored = None;
+        cx.memory.etcd.disk_differs();
         return Some(Box::new(Remembered {
             by_hand,
             forked,
@@ -35,7 +35,7 @@ pub fn to_store(cx: &mut Context) -> Option<Box<Remembered>> {
 fn from_etcd(cx: &mut Context) -> Option<Box<Remembered>> {
     let view = cx.view().filter(|_| cx.seen.dcs.confirmed)?;
     let before = cx.remembered();
-    if before.is_some() && cx.memory.etcd.stored == Some(view.revision) {
+    if before.is_some() && cx.memory.etcd.is_stored(view.revision) {
         return None;
     }
     let system = view.initialize.as_ref()?.system()?;
@@ -70,9 +70,12 @@ fn from_etcd(cx: &mut Context) -> Option<Box<Remembered>> {
         by_hand: cx.memory.by_hand,
         forked: cx.memory.own_wal.forked(),
     };
-    let is_stored = before == Some(&now);
-    cx.memory.etcd.stored = is_stored.then_some(view.revision);
-    (!is_stored).then(|| Box::new(now))
+    if before == Some(&now) {
+        cx.memory.etcd.disk_matches(view.revision);
+        return None;
+    }
+    cx.memory.etcd.disk_differs();
+    Some(Box::new(now))
 }
 
 /// Renewals and challenges cause no write to the disk.

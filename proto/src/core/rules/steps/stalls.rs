@@ -5,7 +5,7 @@ use crate::core::decision::LogLevel;
 use crate::core::judge::protocol;
 use crate::core::judge::tenure::Lock;
 use crate::core::rules::context::Context;
-use crate::dcs::{ClusterView, RecordState};
+use crate::dcs::ClusterView;
 use crate::time::MonoTime;
 use std::time::Duration;
 
@@ -17,21 +17,15 @@ const STALL_MIN: Duration = Duration::from_secs(1);
 
 pub fn take_note(cx: &mut Context) {
     let now = cx.seen.now;
-    let before = cx.memory.stalls.decided_at.replace(now);
-    let gap = before.map_or(Duration::ZERO, |at| now.since(at));
+    let gap = cx.memory.stalls.decided(now);
     if gap >= DECISIONS_EVERY + STALL_MIN {
         let cause = "its machine was overloaded, paused or frozen";
         note(cx, gap, "this agent was stalled", cause);
     }
     let held = cx.seen.dcs.held.map(|held| (held.epoch, held.sent_at));
-    let before = std::mem::replace(&mut cx.memory.stalls.extended, held);
-    if before != held {
-        cx.memory.stalls.lease_wanted = None;
-    }
+    let before = cx.memory.stalls.note_extension(held);
     if let (Some((was, before)), Some((epoch, at)), Lock::Mine(_)) = (before, held, &cx.lock) {
-        let late = at
-            .since(before)
-            .saturating_sub(cx.memory.stalls.extend_every);
+        let late = cx.memory.stalls.lateness(at.since(before));
         // A gap that failsafe mode has covered is not a stall.
         if was == epoch && late >= STALL_MIN && cx.memory.leading.failsafe_until() < Some(at + late)
         {
@@ -45,7 +39,7 @@ pub fn take_note(cx: &mut Context) {
         && Some(at) >= cx.memory.began
         && now.since(at) >= Duration::from_millis(cx.settings.cluster.native.lease_ms) / 3
     {
-        cx.memory.stalls.slow_claim_at = Some(now);
+        cx.memory.stalls.claim_was_slow(now);
         let cause = "this machine, its network or etcd is slow";
         note(
             cx,
@@ -55,14 +49,9 @@ pub fn take_note(cx: &mut Context) {
         );
     }
     if let Some(record) = cx.view().and_then(|view| view.record.as_ref()) {
-        let (record, stalls) = (&record.record, &mut cx.memory.stalls);
-        let (held, ours) = (
-            record.state == RecordState::Held,
-            record.owner == cx.settings.me,
-        );
-        if std::mem::replace(&mut stalls.foreign_record, held && !ours) && held && ours {
-            stalls.took_over_at = Some(now);
-        }
+        cx.memory
+            .stalls
+            .note_holder(&record.record, &cx.settings.me, now);
     }
 }
 
@@ -89,7 +78,7 @@ pub fn first_lease_ms(cx: &Context) -> u64 {
     let config = &cx.settings.cluster;
     let may_grow =
         config.native.adaptive && cx.view().is_some_and(|view| may_be_quiet(config, view));
-    match may_grow && is_recent(cx, cx.memory.stalls.slow_claim_at) {
+    match may_grow && is_recent(cx, cx.memory.stalls.slow_claim_at()) {
         true => long_lease_ms(config),
         false => config.native.lease_ms,
     }
@@ -99,10 +88,10 @@ pub fn first_lease_ms(cx: &Context) -> u64 {
 /// longest one are logged.
 fn note(cx: &mut Context, length: Duration, what: &str, cause: &str) {
     let (stalls, config) = (&mut cx.memory.stalls, &cx.settings.cluster);
-    let last = stalls.last_at.replace(cx.seen.now);
+    let last = stalls.last_at();
     let is_new = last.is_none_or(|at| cx.seen.now.since(at) >= config.timing.ttl());
-    let is_longest = length >= stalls.longest + STALL_MIN;
-    stalls.longest = stalls.longest.max(length);
+    let is_longest = length >= stalls.longest() + STALL_MIN;
+    stalls.survived(length, cx.seen.now);
     if is_new || is_longest {
         let (seconds, patience) = (length.as_secs_f64(), config.native.patience);
         let text = format!("{what} for {seconds:.1} s: {cause} (garden.patience is {patience})");

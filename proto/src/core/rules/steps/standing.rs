@@ -80,7 +80,7 @@ pub fn role(cx: &Context) -> PgRole {
     {
         return PgRole::Promoted;
     }
-    cx.memory.role.unwrap_or(PgRole::Uninitialized)
+    cx.memory.role.known().unwrap_or(PgRole::Uninitialized)
 }
 
 /// Whether PostgreSQL is out of recovery and has not been signalled to stop, as far as is known. An unresponsive
@@ -88,7 +88,7 @@ pub fn role(cx: &Context) -> PgRole {
 pub fn writable(cx: &Context) -> bool {
     let out_of_recovery = match &cx.seen.postgres.sql {
         Sql::Sample(sample) => !sample.in_recovery,
-        Sql::Silent => cx.memory.role == Some(PgRole::Primary) || !cx.seen.postgres.signal_file,
+        Sql::Silent => cx.memory.role.is(PgRole::Primary) || !cx.seen.postgres.signal_file,
         Sql::None | Sql::Rejecting | Sql::Refused => false,
     };
     // A stop begins with a checkpoint and the operator's script, during which clients are served.

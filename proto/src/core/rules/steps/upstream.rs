@@ -28,7 +28,7 @@ pub enum Source<'a> {
 
 /// Lets the last comparison expire if the leader has changed, or if our server may have written WAL of its own.
 pub fn take_note(cx: &mut Context) {
-    if cx.may_write() || cx.is_stopping() || (cx.memory.role.is_none() && cx.is_down()) {
+    if cx.may_write() || cx.is_stopping() || (cx.memory.role.is_unknown() && cx.is_down()) {
         cx.memory.rejoin.doubt();
     }
     let leader = match &cx.lock {

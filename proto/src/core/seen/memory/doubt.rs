@@ -77,4 +77,9 @@ impl Doubt {
     pub fn has_new_wal(&mut self, received: Lsn) -> bool {
         std::mem::replace(&mut self.received, received) < received
     }
+
+    /// Forgets all signs of life, because there is no such leader to watch.
+    pub fn end(&mut self) {
+        *self = Self::default();
+    }
 }

@@ -21,7 +21,7 @@ pub struct Fencing {
     contact_at: MonoTime,
     /// The WAL position for which a primary without etcd waits for its synchronous standbys, and since when.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub unreplicated: Option<(Lsn, MonoTime)>,
+    unreplicated: Option<(Lsn, MonoTime)>,
 }
 
 impl Fencing {
@@ -59,5 +59,24 @@ impl Fencing {
     pub fn note_unlocked(&mut self, unlocked: bool, now: MonoTime) -> MonoTime {
         self.unlocked_since = unlocked.then(|| self.unlocked_since.unwrap_or(now));
         self.unlocked_since.unwrap_or(now)
+    }
+
+    /// Since when a primary without etcd has waited for its synchronous standbys. Once they have the awaited position,
+    /// the wait for `flushed` begins.
+    pub fn awaits_standbys(
+        &mut self,
+        flushed: Lsn,
+        now: MonoTime,
+        is_replicated: impl Fn(Lsn) -> bool,
+    ) -> MonoTime {
+        self.unreplicated
+            .take_if(|(position, _)| is_replicated(*position));
+        let (_, since) = *self.unreplicated.get_or_insert((flushed, now));
+        since
+    }
+
+    /// The primary reaches etcd, so it can replace a synchronous standby that blocks commits.
+    pub fn reaches_etcd(&mut self) {
+        self.unreplicated = None;
     }
 }

@@ -50,24 +50,24 @@ pub struct Handover {
 pub struct LeaderRequest {
     /// The revision of the current request, and when we first saw it.
     #[serde(rename = "request_seen")]
-    pub seen: Option<(Revision, MonoTime)>,
+    seen: Option<(Revision, MonoTime)>,
     /// The last request that we refused.
-    pub refused: Option<Refusal>,
+    refused: Option<Refusal>,
     /// When we last knew the current value of `/failover`.
     #[serde(rename = "request_read_at")]
-    pub read_at: Option<MonoTime>,
+    read_at: Option<MonoTime>,
     /// The revision of a request that this leader has found after a long time without etcd, and that time.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub unseen: Option<(Revision, Duration)>,
+    unseen: Option<(Revision, Duration)>,
     /// The revisions of etcd and of `/failover` as of `read_at`. The first is `None` if etcd was replaced since.
     #[serde(rename = "request_read", skip_serializing_if = "Option::is_none")]
-    pub read: Option<(Option<Revision>, Option<Revision>)>,
+    read: Option<(Option<Revision>, Option<Revision>)>,
     /// The revision of a request that a restore of etcd has brought back.
     #[serde(rename = "request_restored", skip_serializing_if = "Option::is_none")]
-    pub restored: Option<Revision>,
+    restored: Option<Revision>,
     /// The revision of a request that this agent has found when it first read etcd.
     #[serde(rename = "request_inherited", skip_serializing_if = "Option::is_none")]
-    pub inherited: Option<Revision>,
+    inherited: Option<Revision>,
 }
 
 impl LeaderRequest {
@@ -76,6 +76,86 @@ impl LeaderRequest {
         let before = self.seen.filter(|(revision, _)| *revision == request);
         let (_, since) = *self.seen.insert(before.unwrap_or((request, now)));
         since
+    }
+
+    /// `/failover` has no request.
+    pub fn gone(&mut self) {
+        self.seen = None;
+    }
+
+    /// The last request that we refused.
+    pub fn refused(&self) -> Option<&Refusal> {
+        self.refused.as_ref()
+    }
+
+    /// We refuse this request, and keep the reason for its caller.
+    pub fn refuse(&mut self, request: Revision, why: String) {
+        self.refused = Some(Refusal { request, why });
+    }
+
+    /// Whether this request came from a backup of etcd, and we have refused it.
+    pub fn is_void(&self, request: Revision) -> bool {
+        self.restored == Some(request) && self.refused().is_some_and(|it| it.request == request)
+    }
+
+    /// Notes whether we know the current value of `/failover`. Returns the time since we last knew it.
+    pub fn note_contact(&mut self, is_current: bool, now: MonoTime) -> Duration {
+        let before = *self.read_at.get_or_insert(now);
+        if is_current {
+            self.read_at = Some(now);
+        }
+        now.since(before)
+    }
+
+    /// We have no keys from etcd. The next ones may come from another etcd.
+    pub fn keys_lost(&mut self) {
+        if let Some((revision, _)) = &mut self.read {
+            *revision = None;
+        }
+    }
+
+    /// Notes a request that a new agent finds when it first reads etcd. Has no effect after [`Self::note_read`].
+    pub fn found_at_start(&mut self, request: Option<Revision>) {
+        if self.read.is_none() {
+            self.inherited = request;
+        }
+    }
+
+    /// Notes the revisions of etcd and of the request in it, and whether we have begun to serve that request.
+    pub fn note_read(&mut self, etcd: Revision, request: Option<Revision>, is_served: bool) {
+        if let Some((before, pending)) = self.read.replace((Some(etcd), request))
+            && before.is_none_or(|before| etcd < before)
+            && request != pending
+        {
+            self.restored = request;
+        }
+        self.restored.take_if(|known| Some(*known) != request);
+        self.inherited
+            .take_if(|known| Some(*known) != request || is_served);
+    }
+
+    /// Whether the request was already there when this agent first read etcd, so that its age is unknown, and we have
+    /// not begun to serve it. The worst case: a request that is written while the leader's agent restarts is refused.
+    pub fn is_inherited(&self) -> bool {
+        self.inherited.is_some()
+    }
+
+    /// Whether the request came with a replaced or restored etcd, and is not the one that we were serving. The worst
+    /// case: a request that reaches such an etcd before this member does is refused.
+    pub fn is_restored(&self) -> bool {
+        self.restored.is_some()
+    }
+
+    /// We have found this request after a long time without etcd.
+    pub fn found_after_outage(&mut self, request: Revision, outage: Duration) {
+        self.unseen = Some((request, outage));
+    }
+
+    /// The outage after which we found this request. It is forgotten once we have begun to serve the request.
+    pub fn outage_before(&mut self, request: Revision, is_served: bool) -> Option<Duration> {
+        self.unseen
+            .take_if(|(revision, _)| *revision != request || is_served);
+        self.unseen.map(|(_, outage)| outage)
     }
 }
 

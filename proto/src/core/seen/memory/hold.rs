@@ -30,16 +30,16 @@ impl ClientHold {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HoldAttempt {
     /// The planned change for which the poolers are paused.
-    pub change: PlannedChange,
+    pub(in crate::core) change: PlannedChange,
     /// The current step.
-    pub step: HoldStep,
+    pub(in crate::core) step: HoldStep,
     /// When this step began.
-    pub since: MonoTime,
+    pub(in crate::core) since: MonoTime,
     /// The work of this step has been ordered.
-    pub ordered: bool,
+    pub(in crate::core) ordered: bool,
     /// A rule has requested the pause of the poolers in this decision. Otherwise the request is gone, and the attempt
     /// ends.
-    pub wanted: bool,
+    pub(in crate::core) wanted: bool,
 }
 
 /// The steps of pausing the poolers, in order.

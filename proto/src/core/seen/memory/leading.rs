@@ -69,6 +69,11 @@ impl Leading {
     pub fn note_request(&mut self, outstanding: bool) {
         self.by_request = outstanding;
     }
+
+    /// Another member leads, or has led after us.
+    pub fn superseded(&mut self) {
+        *self = Self::default();
+    }
 }
 
 /// The wait after a crash restart in synchronous mode: health checks fail until a quorum has the
@@ -100,6 +105,11 @@ impl Recovered {
         let target = self.unready_until?.some().unwrap_or(flushed);
         self.unready_until = target.some();
         Some((target, *self.unready_since.get_or_insert(now)))
+    }
+
+    /// Ends the wait for the WAL of the last recovery.
+    pub fn end(&mut self) {
+        *self = Self::default();
     }
 }
 

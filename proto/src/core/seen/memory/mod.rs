@@ -1,8 +1,11 @@
 //! State that cannot be observed: what began when, and what was tried. Plain data, part of the journal; losing it (an
 //! agent restart) costs time. What must survive a restart is [`Remembered`](super::Remembered).
 //!
-//! Each subject has its own struct and file, and is reset as a whole. The methods here reset them when we become the
-//! leader, when another member does, and when PostgreSQL has started.
+//! Each part of [`Memory`] has one owner. A part that several rules change owns itself: its fields are private, and the
+//! rules report what has happened through its methods. Any other part is changed by one module of the rules. Rust
+//! cannot restrict a field to a sibling module, so the test `tidy` has the table of owners, and checks it.
+//!
+//! Three events concern several parts at once: [`Memory::we_lead`], [`Memory::another_leads`] and [`Memory::is_up`].
 
 mod bootstrap;
 mod doubt;
@@ -18,6 +21,7 @@ mod promotion;
 mod race;
 mod rejoin;
 mod requests;
+mod role;
 mod server;
 mod slots;
 mod stalls;
@@ -27,7 +31,7 @@ mod sync;
 
 pub use bootstrap::Bootstrap;
 pub use doubt::Doubt;
-pub use etcd::EtcdProgress;
+pub use etcd::{EtcdProgress, RecordRead};
 pub use fencing::{ARM_AGAIN, Fencing};
 pub use handover::{Handover, LeaderRequest, Refusal};
 pub use hold::{ClientHold, HoldAttempt, HoldStep, OpenHold};
@@ -39,6 +43,7 @@ pub use promotion::{Candidacy, Promotion};
 pub use race::Race;
 pub use rejoin::{Rejoin, RewindState};
 pub use requests::{Asked, Requests};
+pub use role::Role;
 pub use server::{Server, Starts};
 pub use slots::{LogicalSlots, SlotHistory, SlotMemory, SlotUse};
 pub use stalls::Stalls;
@@ -66,8 +71,9 @@ pub struct Memory {
     pub began: Option<MonoTime>,
     /// The rule of the last decision, to distinguish a change from a repetition.
     pub last_rule: Cow<'static, str>,
-    /// The published role; `None` before the first check of PostgreSQL.
-    pub role: Option<PgRole>,
+    /// The published role.
+    #[serde(default)]
+    pub role: Role,
     /// The last job whose result has been processed.
     pub seen_job: Option<JobId>,
     /// The leader and the members, as of the last time that the cluster had a leader.
@@ -233,13 +239,13 @@ impl Memory {
     pub fn another_leads(&mut self, now: MonoTime, view: &ClusterView, leader: &MemberName) {
         self.race = Race::default();
         self.note_locked(now, view, leader);
-        self.leading = Leading::default();
+        self.leading.superseded();
         self.handover = None;
     }
 
     /// PostgreSQL has come up in this role: the starts that failed before are forgotten.
     pub fn is_up(&mut self, role: PgRole) {
-        self.role = Some(role);
+        self.role = Role::from(role);
         self.server.note_running();
         self.starts = Starts::default();
         self.rejoin.connects_anew();

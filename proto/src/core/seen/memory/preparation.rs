@@ -12,26 +12,26 @@ use std::time::Duration;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Preparation {
     /// What the primary is to be stopped for.
-    pub change: PlannedChange,
+    pub(in crate::core) change: PlannedChange,
     /// The members that may lead afterwards. None for a restart.
-    pub successors: Vec<MemberName>,
+    pub(in crate::core) successors: Vec<MemberName>,
     /// When the preparation began.
-    pub since: MonoTime,
+    pub(in crate::core) since: MonoTime,
     /// When a rule last asked for the stop.
-    pub wanted_at: MonoTime,
+    pub(in crate::core) wanted_at: MonoTime,
     /// The checkpoints so far.
-    pub checkpoints: Checkpoints,
+    pub(in crate::core) checkpoints: Checkpoints,
     /// The successors' smallest replay backlog in bytes, and when it was seen, while there is one.
-    pub backlog: Option<(u64, MonoTime)>,
+    pub(in crate::core) backlog: Option<(u64, MonoTime)>,
     /// The successors' caches are being loaded; `None` before that was ordered.
-    pub prewarming: Option<bool>,
+    pub(in crate::core) prewarming: Option<bool>,
     /// When the successors were ready, or were no longer awaited.
-    pub successors_ready: Option<MonoTime>,
+    pub(in crate::core) successors_ready: Option<MonoTime>,
     /// A member whose rewind is awaited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub rewinding: Option<MemberName>,
+    pub(in crate::core) rewinding: Option<MemberName>,
     /// When all work had ended.
-    pub ready_at: Option<MonoTime>,
+    pub(in crate::core) ready_at: Option<MonoTime>,
 }
 
 /// The checkpoints of a preparation.

@@ -104,4 +104,10 @@ impl Candidacy {
     pub fn abstain(&mut self, until: MonoTime) {
         self.not_before = Some(until);
     }
+
+    /// We release the lock after failed promotions, and compete again from scratch at `until`.
+    pub fn stepped_aside(&mut self, until: MonoTime) {
+        *self = Self::default();
+        self.abstain(until);
+    }
 }

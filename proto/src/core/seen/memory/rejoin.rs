@@ -84,6 +84,11 @@ impl Rejoin {
         self.reset(RewindState::Done);
     }
 
+    /// The server was promoted, or its data directory was moved aside, so no earlier comparison applies.
+    pub fn history_replaced(&mut self) {
+        *self = Self::default();
+    }
+
     fn reset(&mut self, state: RewindState) {
         *self = Self {
             state,

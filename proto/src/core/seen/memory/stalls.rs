@@ -1,6 +1,7 @@
 //! Stalls that this member has survived, and other reasons for a longer lease.
 
-use crate::ids::Epoch;
+use crate::dcs::{LeaseRecord, RecordState};
+use crate::ids::{Epoch, MemberName};
 use crate::time::MonoTime;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -10,28 +11,28 @@ use std::time::Duration;
 #[serde(default)]
 pub struct Stalls {
     /// The longest stall.
-    pub longest: Duration,
+    longest: Duration,
     /// When the last stall was noticed.
-    pub last_at: Option<MonoTime>,
+    last_at: Option<MonoTime>,
     /// When the last decision was taken.
-    pub decided_at: Option<MonoTime>,
+    decided_at: Option<MonoTime>,
     /// The last extension of our lease.
-    pub extended: Option<(Epoch, MonoTime)>,
+    extended: Option<(Epoch, MonoTime)>,
     /// The time after which the next extension was due.
-    pub extend_every: Duration,
+    extend_every: Duration,
     /// The shortest lease that the renewal thread was given since the last extension.
-    pub lease_wanted: Option<Duration>,
+    lease_wanted: Option<Duration>,
     /// At the last decision, another member held the leader lock in `/record`.
-    pub foreign_record: bool,
+    foreign_record: bool,
     /// When this member took over from a leader that had not released the lock.
-    pub took_over_at: Option<MonoTime>,
+    took_over_at: Option<MonoTime>,
     /// When a claim of the leader lock was last confirmed only after a third of the usual lease.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub slow_claim_at: Option<MonoTime>,
+    slow_claim_at: Option<MonoTime>,
     /// Since when this leader has been the only member.
-    pub alone_since: Option<MonoTime>,
+    alone_since: Option<MonoTime>,
     /// A member that still has its key does not respond to this leader.
-    pub member_lost: bool,
+    member_lost: bool,
 }
 
 impl Stalls {
@@ -45,6 +46,92 @@ impl Stalls {
             || self
                 .last_at
                 .is_some_and(|at| now.since(at) < Duration::from_secs(1))
+    }
+
+    /// The longest stall.
+    pub fn longest(&self) -> Duration {
+        self.longest
+    }
+
+    /// When the last stall was noticed.
+    pub fn last_at(&self) -> Option<MonoTime> {
+        self.last_at
+    }
+
+    /// The shortest lease that the renewal thread was given since the last extension.
+    pub fn lease_wanted(&self) -> Option<Duration> {
+        self.lease_wanted
+    }
+
+    /// When this member took over from a leader that had not released the lock.
+    pub fn took_over_at(&self) -> Option<MonoTime> {
+        self.took_over_at
+    }
+
+    /// When a claim of the leader lock was last confirmed late.
+    pub fn slow_claim_at(&self) -> Option<MonoTime> {
+        self.slow_claim_at
+    }
+
+    /// Whether a member that still has its key did not respond at the last check.
+    pub fn member_lost(&self) -> bool {
+        self.member_lost
+    }
+
+    /// By how much an extension of the lease was late, if it came `interval` after the previous one.
+    pub fn lateness(&self, interval: Duration) -> Duration {
+        interval.saturating_sub(self.extend_every)
+    }
+
+    /// A decision is taken. Returns the time since the previous one.
+    pub fn decided(&mut self, now: MonoTime) -> Duration {
+        let before = self.decided_at.replace(now);
+        before.map_or(Duration::ZERO, |at| now.since(at))
+    }
+
+    /// A stall of this length has ended.
+    pub fn survived(&mut self, length: Duration, now: MonoTime) {
+        self.last_at = Some(now);
+        self.longest = self.longest.max(length);
+    }
+
+    /// Notes the epoch and time of the last extension of our lease, and returns those of the previous decision.
+    pub fn note_extension(&mut self, held: Option<(Epoch, MonoTime)>) -> Option<(Epoch, MonoTime)> {
+        if self.extended != held {
+            self.lease_wanted = None;
+        }
+        std::mem::replace(&mut self.extended, held)
+    }
+
+    /// The renewal thread is ordered to extend a lease of this length at the interval `every`.
+    pub fn lease_ordered(&mut self, length: Duration, every: Duration) {
+        self.extend_every = every;
+        self.lease_wanted = Some(self.lease_wanted.unwrap_or(length).min(length));
+    }
+
+    /// Our claim of the leader lock was confirmed late.
+    pub fn claim_was_slow(&mut self, now: MonoTime) {
+        self.slow_claim_at = Some(now);
+    }
+
+    /// Notes who holds `/record`. If it passes to us without a release, we have taken over.
+    pub fn note_holder(&mut self, record: &LeaseRecord, me: &MemberName, now: MonoTime) {
+        let held = record.state == RecordState::Held;
+        let ours = record.owner == *me;
+        if std::mem::replace(&mut self.foreign_record, held && !ours) && held && ours {
+            self.took_over_at = Some(now);
+        }
+    }
+
+    /// Notes whether this leader is the only member, and returns for how long.
+    pub fn note_alone(&mut self, alone: bool, now: MonoTime) -> Option<Duration> {
+        self.alone_since = alone.then(|| self.alone_since.unwrap_or(now));
+        self.alone_since.map(|since| now.since(since))
+    }
+
+    /// The leader has checked whether a member that still has its key is lost.
+    pub fn members_checked(&mut self, one_is_lost: bool) {
+        self.member_lost = one_is_lost;
     }
 }
 

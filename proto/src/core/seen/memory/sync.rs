@@ -168,6 +168,11 @@ impl SyncMemory {
     ) -> bool {
         once_after(&mut self.unloaded, now, late, grace)
     }
+
+    /// PostgreSQL is stopped or in recovery.
+    pub(crate) fn primary_gone(&mut self) {
+        *self = Self::default();
+    }
 }
 
 fn once_after(

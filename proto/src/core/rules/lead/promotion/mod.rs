@@ -8,7 +8,7 @@ use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
 use crate::core::rules::steps::{configure, fence, heirs, peers, release, upstream};
 use crate::core::seen::{
-    Candidacy, CommitWait, Job, Process, Promotion, RunningJob, Sql, SteppingDown, Task, TaskResult,
+    CommitWait, Job, Process, Promotion, RunningJob, Sql, SteppingDown, Task, TaskResult,
 };
 
 use crate::dcs::{ClusterView, PgRole, Txn};
@@ -66,7 +66,7 @@ fn is_outstanding(cx: &Context) -> bool {
     match cx.sample() {
         Some(sample) => sample.in_recovery,
         None => {
-            let is_standby = postgres.signal_file && cx.memory.role != Some(PgRole::Primary);
+            let is_standby = postgres.signal_file && !cx.memory.role.is(PgRole::Primary);
             cx.alive() && postgres.sql == Sql::Silent && is_standby
         }
     }
@@ -116,8 +116,7 @@ pub fn promote(cx: &mut Context, tenure: Tenure) -> Reason {
         }
         // Let other members try, instead of taking the lock back at once and failing again
         // (guarantee L10).
-        cx.memory.candidacy = Candidacy::default();
-        cx.memory.candidacy.abstain(cx.seen.now + STEP_ASIDE);
+        cx.memory.candidacy.stepped_aside(cx.seen.now + STEP_ASIDE);
         cx.memory.starts.count_anew();
         return reason;
     }

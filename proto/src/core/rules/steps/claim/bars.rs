@@ -221,7 +221,7 @@ pub fn lock_deleted(cx: &mut Context) -> Option<Reason> {
 /// The worst case: the lease was merely shortened while this agent was down, and the failover takes as long as Patroni's.
 pub fn lease_may_be_longer(cx: &mut Context) -> Option<Reason> {
     let record = &cx.view()?.record.as_ref()?.record;
-    let until = cx.memory.etcd.shortened_at? + outdated::longest_lease(cx);
+    let until = cx.memory.etcd.shortened_at()? + outdated::longest_lease(cx);
     if record.state != RecordState::Held || record.owner == cx.settings.me || cx.seen.now >= until {
         return None;
     }

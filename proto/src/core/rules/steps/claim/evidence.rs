@@ -119,7 +119,7 @@ fn missed_a_leader(cx: &Context) -> bool {
 /// We have bootstrapped a cluster, and etcd knows no other.
 pub fn new_cluster(cx: &Context, system: SystemId) -> Option<(Excluded, Complete)> {
     let known = cx.view()?.initialize.as_ref().and_then(Initialize::system);
-    (cx.memory.bootstrap.made && known.is_none()).then_some((
+    (cx.memory.bootstrap.is_made() && known.is_none()).then_some((
         Excluded(Exclusion::NewCluster(system)),
         Complete(Proof::LedLast),
     ))

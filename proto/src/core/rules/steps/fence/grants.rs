@@ -24,7 +24,7 @@ const PAUSE_PARTS: u32 = 8;
 /// S20).
 pub(super) fn request(cx: &mut Context, tenure: &Tenure) {
     if !lacks_etcd(cx, tenure) {
-        cx.memory.fencing.unreplicated = None;
+        cx.memory.fencing.reaches_etcd();
         if let Some(at) = overdue_at(cx, tenure) {
             cx.wake(at);
         }
@@ -137,9 +137,12 @@ fn is_in_the_way(cx: &mut Context) -> bool {
     let Some((sample, view)) = sample.zip(cx.view()) else {
         return false;
     };
-    let (now, unreplicated) = (cx.seen.now, &mut cx.memory.fencing.unreplicated);
-    unreplicated.take_if(|(position, _)| standby_names::is_replicated(sample, *position));
-    let (_, since) = *unreplicated.get_or_insert((sample.flush_lsn, now));
+    let now = cx.seen.now;
+    let is_replicated = |position| standby_names::is_replicated(sample, position);
+    let since = cx
+        .memory
+        .fencing
+        .awaits_standbys(sample.flush_lsn, now, is_replicated);
     if now.since(since) < cx.settings.cluster.timing.ttl() {
         return false;
     }

@@ -206,7 +206,7 @@ fn last_extension(
         return (armed.deadline - longest..=armed.deadline - length, length);
     }
     // A renewal with a shorter lease may have been committed without a response.
-    let wanted = cx.memory.stalls.lease_wanted.unwrap_or(held.length);
+    let wanted = cx.memory.stalls.lease_wanted().unwrap_or(held.length);
     (tenure.sent_at..=tenure.sent_at, wanted.min(held.length))
 }
 

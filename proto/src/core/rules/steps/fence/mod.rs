@@ -25,7 +25,7 @@ use crate::core::judge::tenure::{Lock, Tenure};
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
 use crate::core::seen::{Job, Sql, StopMode, StopReason, Task};
-use crate::dcs::{PgRole, Trouble};
+use crate::dcs::Trouble;
 use crate::time::MonoTime;
 use std::time::Duration;
 
@@ -91,7 +91,7 @@ fn with_lock(cx: &mut Context, tenure: &Tenure, server: Exposure) -> Option<Reas
         if writes && !leaves {
             grants::request(cx, tenure);
         }
-        let restarts = matches!(cx.memory.role, Some(PgRole::Primary | PgRole::Promoted));
+        let restarts = cx.memory.role.is_primary_or_promoted();
         let will_lead = !leaves && cx.seen.job.is_none() && (cx.sample().is_some() || restarts);
         if writes || will_lead || cx.seen.guardian.armed.is_some() {
             deadline::set(cx, tenure);
@@ -134,7 +134,7 @@ fn without_lock(cx: &mut Context, since: MonoTime) -> Option<Reason> {
     let resumed = since.max(cx.memory.paused_at.unwrap_or(since));
     let to_reclaim = guarded.unwrap_or(resumed + config.timing.retry_timeout());
     // An unresponsive primary cannot show that it is fit to take the lock again.
-    let hangs = cx.seen.postgres.sql == Sql::Silent && cx.memory.role.is_some();
+    let hangs = cx.seen.postgres.sql == Sql::Silent && !cx.memory.role.is_unknown();
     let (due, why, mode, reason) = match (cx.foreign_system(), cx.lock.clone()) {
         (Some(_), Lock::Inherited) if guarded.is_some() => return None,
         (Some(reason), _) => (now, LostLock, Fast, reason),
