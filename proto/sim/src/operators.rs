@@ -79,12 +79,22 @@ impl World {
 
     /// Called for each decision. A request begins with its preparation, which must not last for ever.
     pub fn note_preparation(&mut self, n: usize) {
+        let seen = &self.agent(n).o;
+        let request = seen
+            .dcs
+            .view
+            .as_ref()
+            .and_then(|view| view.failover.as_ref());
+        let runs_checkpoint = request.is_some_and(|request| !request.is_switchover())
+            && seen
+                .in_flight
+                .contains(&proto::core::seen::Task::Checkpoint);
         let memory = &self.agent(n).m;
         let catches_up = memory
             .handover
             .as_ref()
             .is_some_and(|handover| handover.backlog.is_some() && handover.stop_ordered.is_none());
-        if memory.preparation.is_none() && !catches_up {
+        if memory.preparation.is_none() && !catches_up && !runs_checkpoint {
             return;
         }
         let since = self.prepares_since(n).unwrap_or(self.now);

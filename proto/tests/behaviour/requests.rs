@@ -154,6 +154,14 @@ pub fn asked(request: &str, dynamic: Value) -> Fixture {
     scene("node1", dynamic, json!({}))
         .key("failover", Some(request))
         .with(|scene| {
+            if !request.contains("leader") {
+                // A failover has had its checkpoint.
+                let done = Outcome {
+                    at: NOW,
+                    result: TaskResult::Done,
+                };
+                scene.o.outcomes.insert(Task::Checkpoint, done);
+            }
             for name in ["node2", "node3"] {
                 let status = PeerStatus {
                     position: Lsn(100),

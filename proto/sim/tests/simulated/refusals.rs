@@ -57,3 +57,21 @@ fn a_busy_checkpointer_of_the_candidate_delays_no_commit() {
         with_seeds(3, plan(nodes, sync, &faults), |run| run.pause < 15 * SEC);
     }
 }
+
+#[test]
+fn a_healthy_primary_serves_during_the_checkpoint_of_a_failover() {
+    let mut plan = plan(2, "off", &[(Failover, 0, 1_000, 1)]);
+    plan.conditions.checkpoint = 20 * SEC;
+    with_seeds(2, plan, |run| {
+        // That request may be a valid switchover, which the failover interrupts.
+        let interrupts = run.reached("operator-asks-for-nonsense");
+        run.reached("handover-stop") && (interrupts || run.pause < 15 * SEC)
+    });
+}
+
+#[test]
+fn a_failover_takes_place_although_its_checkpoint_outlasts_ttl() {
+    let mut plan = plan(2, "off", &[(Failover, 0, 1_000, 1)]);
+    plan.conditions.checkpoint = 60 * SEC;
+    with_seeds(2, plan, |run| run.reached("handover-stop"));
+}

@@ -12,6 +12,7 @@
 
 mod admission;
 mod catch_up;
+mod checkpoint;
 mod choice;
 mod kill;
 
@@ -87,6 +88,7 @@ pub fn decide(cx: &mut Context) -> Option<Reason> {
         return None;
     }
     match admissible(cx, record) {
+        Admit::Now if checkpoint::is_awaited(cx, record) => None,
         Admit::Now => choose_and_stop(cx, record),
         Admit::Later => None,
         Admit::Clear(why) => Some(refuse(cx, record, why)),
@@ -130,7 +132,12 @@ pub fn refuse_what_waits(cx: &mut Context) {
         cx.memory.leader_request.gone();
         return;
     };
-    let since = (cx.memory.leader_request).seen_since(record.modified, cx.seen.now);
+    let seen = (cx.memory.leader_request).seen_since(record.modified, cx.seen.now);
+    // The checkpoint before a failover does not count.
+    let since = match &cx.memory.handover {
+        Some(handover) if !record.is_switchover() => seen.max(handover.since),
+        _ => seen,
+    };
     let begun = cx
         .memory
         .handover
@@ -145,6 +152,8 @@ pub fn refuse_what_waits(cx: &mut Context) {
         cx.write(Task::Failover, transactions::clear_failover(record));
     } else if record.scheduled_at.is_some() {
         // A scheduled request has its own limit for lateness.
+    } else if cx.seen.in_flight.contains(&Task::Checkpoint) && checkpoint::is_wanted(cx, record) {
+        // So has this wait.
     } else if cx.seen.now.since(since) < PATIENCE {
         cx.wake(since + PATIENCE);
     } else {
@@ -285,7 +294,7 @@ fn announce_and_stop(cx: &mut Context, record: &FailoverRecord, candidate: &Memb
     prepare_and_stop(cx, record, candidate)
 }
 
-/// Stops the primary. A switchover is prepared first, but not a failover.
+/// Stops the primary. A switchover is prepared first; a failover has had its checkpoint.
 fn prepare_and_stop(cx: &mut Context, record: &FailoverRecord, candidate: &MemberName) -> Reason {
     if !is_planned(cx, record) || cx.seen.job.is_some() {
         return stop(cx, record, candidate);
