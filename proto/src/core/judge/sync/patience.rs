@@ -65,7 +65,22 @@ impl SyncMemory {
                 && !has_reported(input.sample, name.as_str())
                 && !is_dead(name)
         });
-        let awaited: Vec<MemberName> = members.map(|(name, _)| name.clone()).collect();
+        let mut awaited: Vec<MemberName> = members.map(|(name, _)| name.clone()).collect();
+        // An etcd that wakes from a freeze revokes live leases. Commits do not wait for a standby that keeps up.
+        let patience = input.config.native.patience.duration();
+        let lacks_only_its_key = |standby: &&String| {
+            !input
+                .view
+                .members
+                .keys()
+                .any(|name| name.same_standby(standby))
+                && has_reported(input.sample, standby)
+                && self.stalled(standby) < patience / 2
+        };
+        if input.now.since(since) < patience / 2 {
+            let keyless = input.view.sync.standbys.iter().filter(lacks_only_its_key);
+            awaited.extend(keyless.map(|standby| standby.as_str().into()));
+        }
         let wanted = input.config.synchronous_node_count > 0;
         let wait = if awaited.is_empty() {
             // Guarantee L13: commits stop waiting only if a sample from after the loss shows no standby.

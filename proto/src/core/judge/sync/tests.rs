@@ -76,6 +76,16 @@ fn the_last_standby_is_waited_for_until_ttl() {
 }
 
 #[test]
+fn a_standby_that_streams_has_time_to_renew_a_revoked_key() {
+    let mut w = world(ON(), &["a"]);
+    w.run();
+    w.view.members.remove(&"a".into());
+    assert_eq!(w.step(), SyncStep::Wait(SyncWait::Return(vec!["a".into()])));
+    w.pass(w.config.native.patience.duration());
+    assert_eq!(w.run(), [key(&[]), names("")]);
+}
+
+#[test]
 fn a_lost_standby_is_replaced_by_another() {
     let mut w = world(ON(), &["a", "b"]);
     w.run();

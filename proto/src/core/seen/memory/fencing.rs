@@ -22,9 +22,18 @@ pub struct Fencing {
     /// The WAL position for which a primary without etcd waits for its synchronous standbys, and since when.
     #[serde(skip_serializing_if = "Option::is_none")]
     unreplicated: Option<(Lsn, MonoTime)>,
+    /// When the standbys first refused connections, after the last extension of the lease.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    refused_at: Option<MonoTime>,
 }
 
 impl Fencing {
+    /// The standbys refuse connections `now`. Returns when that was first seen since the lease was `extended`.
+    pub fn note_refusals(&mut self, extended: MonoTime, now: MonoTime) -> MonoTime {
+        self.refused_at.take_if(|at| *at < extended);
+        *self.refused_at.get_or_insert(now)
+    }
+
     /// Notes a contact with etcd or the standbys, and returns the time of the latest one.
     pub fn had_contact(&mut self, at: MonoTime) -> MonoTime {
         self.contact_at = self.contact_at.max(at);

@@ -16,7 +16,6 @@ use crate::dcs::txn::TxnOutcome;
 use crate::dcs::{ClusterView, Compare, Key, MemberRecord, Txn};
 use crate::ids::{Epoch, MemberName, Revision};
 use crate::time::MonoTime;
-use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -126,7 +125,7 @@ fn refusals(cx: &mut Context, view: &ClusterView, extended: MonoTime) -> Refusal
     if has_etcd || now < due || cx.memory.stalls.has_just_ended(now) {
         cx.wake(due.max(now + peers::FIRST_RESULTS));
         // A firewall limits the rate of its refusals, so a repeated request might get none.
-        gone.retain(|name| !recent.contains_key(name));
+        gone.retain(|name| !recent.contains(name));
         peers::poll(cx, &gone, peers::FIRST_RESULTS);
     } else {
         peers::once(cx, &gone, due);
@@ -138,25 +137,24 @@ fn refusals(cx: &mut Context, view: &ClusterView, extended: MonoTime) -> Refusal
             return Refusals::Lasting;
         }
     }
-    let refused_at = recent.values().copied().min().unwrap_or(now);
-    match is_alone && recent.len() >= needed && (!has_etcd || is_etcd_silent(cx, refused_at)) {
+    match is_alone && recent.len() >= needed && (!has_etcd || is_etcd_silent(cx, extended)) {
         true => Refusals::Recent,
         false => Refusals::TooFew,
     }
 }
 
-/// Those of `whom` that have refused a connection at or after `since`, and when.
-fn refusing(cx: &Context, whom: &Whom, since: MonoTime) -> BTreeMap<MemberName, MonoTime> {
-    let refusal = |name: &MemberName| {
-        let answer = peers::received_from(cx, name, since)?;
-        (answer.host == Host::Refuses).then(|| (name.clone(), answer.asked_at))
+/// Those of `whom` that have refused a connection at or after `since`.
+fn refusing(cx: &Context, whom: &Whom, since: MonoTime) -> Whom {
+    let refuses = |name: &&MemberName| {
+        peers::received_from(cx, name, since).is_some_and(|answer| answer.host == Host::Refuses)
     };
-    whom.iter().filter_map(refusal).collect()
+    whom.iter().filter(refuses).cloned().collect()
 }
 
 /// A watch seems healthy until its next check, so this sends a transaction that only compares. The worst case: all standbys are
 /// dead and etcd is slow, and the health checks fail until it responds. No synchronous commit is possible meanwhile.
-fn is_etcd_silent(cx: &mut Context, since: MonoTime) -> bool {
+fn is_etcd_silent(cx: &mut Context, extended: MonoTime) -> bool {
+    let since = cx.memory.fencing.note_refusals(extended, cx.seen.now);
     let has_responded = cx.outcome(Task::Challenge).is_some_and(|outcome| {
         outcome.at >= since && !matches!(outcome.result, TaskResult::Txn(TxnOutcome::Unknown(_)))
     });
@@ -324,6 +322,24 @@ mod tests {
             Refusals::Recent
         );
         assert_eq!(cx.actions, []);
+    }
+
+    #[test]
+    fn a_further_refusal_does_not_restart_the_wait_for_etcd() {
+        let mut scene = refused_by(&["b", "c"], quorum());
+        scene.seen.dcs.confirmed = true;
+        scene
+            .seen
+            .peers
+            .values_mut()
+            .for_each(|answer| answer.asked_at = NOW);
+        let found = |scene: &Fixture| refusals(&mut context(scene), &scene.view(), NOW - SECOND);
+        assert_eq!(found(&scene), Refusals::TooFew);
+        scene
+            .memory
+            .fencing
+            .note_refusals(NOW - SECOND, NOW - SECOND / 2);
+        assert_eq!(found(&scene), Refusals::Recent);
     }
 
     #[test]
