@@ -243,6 +243,7 @@ impl Member {
         // Sent even if nothing has changed, because the REST server then reads its certificates again.
         self.config.send_replace(Arc::new(config));
         self.postgres.has_settings(settings.conf_generation);
+        self.postgres.operator_has_changed(settings.conf_generation);
         if settings.dynamic != self.settings.dynamic {
             self.postgres.save_dynamic(settings.dynamic.clone());
         }

@@ -84,6 +84,7 @@ impl Postgres {
             unproved: watch::Sender::default(),
             closed: Default::default(),
             loaded_generation: watch::Sender::default(),
+            operators_generation: Default::default(),
             reload_untold: Default::default(),
             filling: Default::default(),
             led: watch::Sender::default(),
@@ -121,6 +122,13 @@ impl Postgres {
     /// normal result.
     pub fn cancel(&self, id: JobId) {
         self.order(Order::Cancel(id));
+    }
+
+    /// Notes that a reload or a change of the dynamic configuration has led to this generation, for `on_reload`.
+    pub fn operator_has_changed(&self, generation: u64) {
+        self.shared
+            .operators_generation
+            .store(generation, Ordering::Release);
     }
 
     /// Records the version number of the current settings. A server that is started later needs no reload for them.

@@ -38,7 +38,8 @@ pub(super) async fn configure(shared: Arc<Shared>, wanted: WantedConf) -> TaskRe
     };
     // `on_reload` runs only for changed settings, not for the agent's own changes such as the synchronous standbys.
     let loaded = *shared.loaded_generation.borrow();
-    if changed && loaded.is_some_and(|generation| generation != state.generation) {
+    let operators = shared.operators_generation.load(Ordering::Acquire);
+    if changed && loaded.is_some_and(|loaded| loaded < operators && loaded != state.generation) {
         shared.reload_untold.store(true, Ordering::Relaxed);
     }
     if matches!(shared.process_set(), ProcessSet::Alive(_)) {

@@ -75,6 +75,8 @@ pub(crate) struct Shared {
     pub closed: AtomicBool,
     /// The generation of the settings that PostgreSQL has loaded last; `None` until this agent has made it load any.
     pub loaded_generation: watch::Sender<Option<u64>>,
+    /// The last generation of the settings that is due to the operator.
+    pub operators_generation: AtomicU64,
     /// The operator's settings or the upstream have changed, and `on_reload` has not run yet.
     pub reload_untold: AtomicBool,
     /// History files for skipped timeline numbers are being archived.

@@ -189,6 +189,7 @@ fn on_reload_gets_the_role_and_runs_only_after_a_change() {
         let mut b = Node::new("b", 23145, &extra);
         assert_eq!(b.job(clone_of(&a)).await, JobEnd::Done);
         let configure = |b: &Node, generation, names: &str| {
+            b.driver.operator_has_changed(generation);
             b.driver.configure(order(generation, Some(names), true));
         };
         // The standby is configured for a promotion, but is still a replica. A new `generation` means that the

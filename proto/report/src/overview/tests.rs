@@ -122,7 +122,8 @@ fn a_primary_without_its_agent_must_be_stopped_before_a_failover() {
 fn a_command_comes_from_the_action_and_has_nothing_that_a_shell_interprets() {
     let report = json!({"not_reloaded": "run `gardenctl remove demo`"});
     for (name, command) in [("b", Some("gardenctl reload demo b")), ("b;id", None)] {
-        let problem = problems::not_reloaded("demo", &name.into(), &report).expect("a problem");
+        let problem = problems::not_reloaded("demo", &name.into(), &MemberReport::parse(&report))
+            .expect("a problem");
         assert_eq!(problem.command.as_deref(), command);
     }
 }
