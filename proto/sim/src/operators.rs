@@ -9,6 +9,7 @@ use super::faults::{Fault, Kind};
 use super::postgres::Disk;
 use super::world::World;
 use proto::core::judge::failsafe;
+use proto::core::seen::FailoverCheckpoint;
 use proto::core::seen::{DataDir, Job, RequestedReinit, RequestedRestart, StopReason};
 use proto::dcs::txn::{Op, Txn};
 use proto::dcs::{ClusterView, FailoverRecord, Key};
@@ -79,17 +80,11 @@ impl World {
 
     /// Called for each decision. A request begins with its preparation, which must not last for ever.
     pub fn note_preparation(&mut self, n: usize) {
-        let seen = &self.agent(n).o;
-        let request = seen
-            .dcs
-            .view
-            .as_ref()
-            .and_then(|view| view.failover.as_ref());
-        let runs_checkpoint = request.is_some_and(|request| !request.is_switchover())
-            && seen
-                .in_flight
-                .contains(&proto::core::seen::Task::Checkpoint);
         let memory = &self.agent(n).m;
+        let runs_checkpoint = memory
+            .handover
+            .as_ref()
+            .is_some_and(|handover| handover.checkpoint == Some(FailoverCheckpoint::Running));
         let catches_up = memory
             .handover
             .as_ref()

@@ -217,6 +217,7 @@ fn a_standby_leader_hands_over_without_an_end_of_wal() {
         .with(|scene| {
             scene.m.handover = Some(Handover {
                 may_choose_again: false,
+                checkpoint: None,
                 request: Revision(5),
                 switchover: true,
                 candidate: Some("node2".into()),

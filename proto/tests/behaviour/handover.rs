@@ -168,3 +168,15 @@ fn only_a_switchover_waits_for_as_long_as_the_lag_shrinks() {
         );
     }
 }
+
+#[test]
+fn only_the_first_request_for_an_acceptable_failover_waits_for_a_checkpoint() {
+    let fresh = |written| wrote(FAILOVER, written, 0).with(|scene| scene.o.outcomes.clear());
+    let (lagging, _) = fresh(12 * MB).decide();
+    assert!(!lagging.actions.contains(&Action::CheckpointBeforeStop));
+    let (first, mut memory) = fresh(0).decide();
+    assert!(first.actions.contains(&Action::CheckpointBeforeStop));
+    memory.handover.as_mut().expect("begun").request.0 += 1;
+    let (repeated, _) = later(fresh(0), memory, Duration::ZERO).decide();
+    assert_eq!(repeated.reason.rule(), "handover-stop");
+}

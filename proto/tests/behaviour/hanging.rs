@@ -107,6 +107,7 @@ fn killed_for(request: &str) -> Fixture {
             .seen_since(Revision(5), NOW - Duration::from_secs(30));
         scene.m.handover = Some(Handover {
             may_choose_again: false,
+            checkpoint: None,
             request: Revision(5),
             switchover: false,
             candidate: Some("node2".into()),

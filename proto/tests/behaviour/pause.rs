@@ -181,6 +181,7 @@ fn stopped_to_hand_over(dynamic: Value, position: u64) -> Fixture {
             );
             scene.m.handover = Some(Handover {
                 may_choose_again: false,
+                checkpoint: None,
                 request: Revision(5),
                 switchover: true,
                 candidate: Some("node2".into()),

@@ -306,6 +306,7 @@ fn archiving(why: StopReason, position: u64) -> Fixture {
         }
         scene.m.handover = Some(Handover {
             may_choose_again: false,
+            checkpoint: None,
             request: Revision(5),
             switchover: true,
             candidate: Some("node2".into()),

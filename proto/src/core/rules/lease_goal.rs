@@ -119,8 +119,9 @@ const SILENCE: Duration = Duration::from_secs(1);
 fn has_lost_a_member(cx: &mut Context) -> bool {
     let now = cx.seen.now;
     let missed = cx.seen.dcs.held.is_some_and(|held| held.unvouched) && cx.is_primary();
-    let hands_over =
-        cx.request().is_some() && !super::preparation::is_working(cx, PlannedChange::Switchover);
+    let hands_over = cx.request().is_some()
+        && !super::preparation::is_working(cx, PlannedChange::Switchover)
+        && !super::handover::runs_checkpoint(cx);
     if !missed || !cx.settings.cluster.native.adaptive || hands_over {
         return false;
     }

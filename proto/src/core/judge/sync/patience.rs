@@ -66,7 +66,7 @@ impl SyncMemory {
                 && !is_dead(name)
         });
         let mut awaited: Vec<MemberName> = members.map(|(name, _)| name.clone()).collect();
-        // An etcd that wakes from a freeze revokes live leases. Commits do not wait for a standby that keeps up.
+        // An etcd that wakes from a freeze revokes live leases. A lost machine has stalled before its key expires.
         let patience = input.config.native.patience.duration();
         let lacks_only_its_key = |standby: &&String| {
             !input

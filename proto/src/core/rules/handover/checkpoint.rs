@@ -3,39 +3,46 @@
 //!
 //! The worst case: the checkpointer hangs although the disks pass their checks, and the failover begins `ttl` later.
 
-use crate::core::decision::{Action, LogLevel};
+use crate::core::decision::Action;
 use crate::core::rules::context::Context;
-use crate::core::seen::Task;
-use crate::dcs::FailoverRecord;
+use crate::core::seen::{FailoverCheckpoint, Task};
+use crate::time::MonoTime;
 
-/// Whether this request waits for its checkpoint, which is ordered if necessary. A failover that interrupts other work
-/// does not: its operator has waited already.
-pub fn is_awaited(cx: &mut Context, record: &FailoverRecord) -> bool {
-    if !is_wanted(cx, record) {
+/// Whether the failover must wait. Orders the checkpoint, and has the candidate judged again after it.
+pub fn is_awaited(cx: &mut Context) -> bool {
+    let Some(handover) = &cx.memory.handover else {
         return false;
-    }
-    if cx.may(Task::Checkpoint) {
-        cx.log(LogLevel::Info, "running a checkpoint before the failover");
-        cx.push(Action::CheckpointBeforeStop);
-    }
-    true
-}
-
-pub fn is_wanted(cx: &mut Context, record: &FailoverRecord) -> bool {
-    let is_busy =
-        cx.seen.job.is_some() || cx.memory.handover.is_some() || cx.memory.preparation.is_some();
-    if record.is_switchover() || is_busy || !cx.is_primary() || cx.memory.trouble.is_some() {
-        return false;
-    }
-    let now = cx.seen.now;
-    let since = cx.memory.leader_request.seen_since(record.modified, now);
-    let until = since + cx.settings.cluster.timing.ttl();
+    };
+    let (before, until) = (handover.checkpoint, limit(cx, handover.since));
     let has_ended = cx
         .outcome(Task::Checkpoint)
-        .is_some_and(|outcome| outcome.at >= since);
-    if has_ended || now >= until {
-        return false;
+        .is_some_and(|outcome| outcome.at >= handover.since);
+    let is_healthy = cx.seen.job.is_none() && cx.is_primary() && cx.memory.trouble.is_none();
+    let waits = before.is_some() && is_healthy && !has_ended && cx.seen.now < until;
+    let has_waited = !waits && before == Some(FailoverCheckpoint::Running);
+    if let Some(handover) = &mut cx.memory.handover {
+        handover.checkpoint = waits.then_some(FailoverCheckpoint::Running);
+        if has_waited {
+            handover.since = cx.seen.now;
+        }
     }
-    cx.wake(until);
-    true
+    if waits && cx.may(Task::Checkpoint) {
+        cx.push(Action::CheckpointBeforeStop);
+    }
+    if waits || has_waited {
+        cx.wake(if waits { until } else { cx.seen.now });
+    }
+    waits || has_waited
+}
+
+/// Whether a failover waits for its checkpoint.
+pub fn is_running(cx: &Context) -> bool {
+    cx.memory.handover.as_ref().is_some_and(|handover| {
+        handover.checkpoint == Some(FailoverCheckpoint::Running)
+            && cx.seen.now < limit(cx, handover.since)
+    })
+}
+
+fn limit(cx: &Context, since: MonoTime) -> MonoTime {
+    since + cx.settings.cluster.timing.ttl()
 }

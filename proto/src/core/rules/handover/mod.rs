@@ -17,6 +17,7 @@ mod choice;
 mod kill;
 
 pub use catch_up::is_awaited as awaits_catch_up;
+pub use checkpoint::is_running as runs_checkpoint;
 pub use kill::{after_kill, is_ordered as kills};
 
 use self::admission::{Admit, admissible, is_planned};
@@ -29,7 +30,9 @@ use crate::core::judge::election;
 use crate::core::judge::tenure::Lock;
 use crate::core::judge::transactions;
 use crate::core::reason::{Reason, Trigger};
-use crate::core::seen::{Handover, Job, RunningJob, Sql, StopMode, StopReason, Task};
+use crate::core::seen::{
+    FailoverCheckpoint, Handover, Job, RunningJob, Sql, StopMode, StopReason, Task,
+};
 use crate::dcs::{FailoverRecord, PlannedChange};
 use crate::ids::MemberName;
 use crate::time::MonoTime;
@@ -88,7 +91,6 @@ pub fn decide(cx: &mut Context) -> Option<Reason> {
         return None;
     }
     match admissible(cx, record) {
-        Admit::Now if checkpoint::is_awaited(cx, record) => None,
         Admit::Now => choose_and_stop(cx, record),
         Admit::Later => None,
         Admit::Clear(why) => Some(refuse(cx, record, why)),
@@ -144,7 +146,7 @@ pub fn refuse_what_waits(cx: &mut Context) {
         .as_ref()
         .is_some_and(|h| h.stop_ordered.is_some());
     let begun = begun || cx.memory.stepping_down.is_some() || awaits_catch_up(cx);
-    let begun = begun || cx.memory.prepares(PlannedChange::Switchover);
+    let begun = begun || cx.memory.prepares(PlannedChange::Switchover) || runs_checkpoint(cx);
     if !matches!(cx.lock, Lock::Mine(_)) || !cx.seen.dcs.confirmed || begun {
         return;
     }
@@ -152,8 +154,6 @@ pub fn refuse_what_waits(cx: &mut Context) {
         cx.write(Task::Failover, transactions::clear_failover(record));
     } else if record.scheduled_at.is_some() {
         // A scheduled request has its own limit for lateness.
-    } else if cx.seen.in_flight.contains(&Task::Checkpoint) && checkpoint::is_wanted(cx, record) {
-        // So has this wait.
     } else if cx.seen.now.since(since) < PATIENCE {
         cx.wake(since + PATIENCE);
     } else {
@@ -185,6 +185,12 @@ fn remember(cx: &mut Context, record: &FailoverRecord) {
         .as_ref()
         .is_none_or(|h| h.request != record.modified);
     if fresh {
+        // An operator who repeats a request, or interrupts other work, has waited already.
+        let is_first = cx.memory.handover.is_none() && cx.memory.preparation.is_none();
+        let wants_checkpoint = is_first && !record.is_switchover() && !record.now;
+        if runs_checkpoint(cx) {
+            abandon(cx);
+        }
         let chosen = cx.memory.handover.take().filter(|h| {
             // Writing the candidate to `/failover` changed its revision, but it is still the same request.
             h.candidate.is_some() && h.candidate == record.candidate
@@ -208,6 +214,7 @@ fn remember(cx: &mut Context, record: &FailoverRecord) {
             given_up: false,
             killed: false,
             backlog: None,
+            checkpoint: wants_checkpoint.then_some(FailoverCheckpoint::Due),
             may_choose_again,
         });
     }
@@ -294,8 +301,13 @@ fn announce_and_stop(cx: &mut Context, record: &FailoverRecord, candidate: &Memb
     prepare_and_stop(cx, record, candidate)
 }
 
-/// Stops the primary. A switchover is prepared first; a failover has had its checkpoint.
+/// Stops the primary. A switchover is prepared first; a failover gets only a checkpoint.
 fn prepare_and_stop(cx: &mut Context, record: &FailoverRecord, candidate: &MemberName) -> Reason {
+    if checkpoint::is_awaited(cx) {
+        return Reason::HandoverPreparing {
+            what: "running a checkpoint".into(),
+        };
+    }
     if !is_planned(cx, record) || cx.seen.job.is_some() {
         return stop(cx, record, candidate);
     }

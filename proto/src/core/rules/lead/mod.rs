@@ -51,7 +51,10 @@ pub fn decide(cx: &mut Context, tenure: Tenure) -> Reason {
 /// Continues a handover. Its candidate is checked against `/sync` in the decision that orders the stop.
 fn hand_over(cx: &mut Context) -> Option<Reason> {
     let reason = handover::decide(cx)?;
-    if preparation::is_working(cx, PlannedChange::Switchover) || handover::awaits_catch_up(cx) {
+    if preparation::is_working(cx, PlannedChange::Switchover)
+        || handover::awaits_catch_up(cx)
+        || handover::runs_checkpoint(cx)
+    {
         manage_standbys(cx);
     }
     Some(reason)

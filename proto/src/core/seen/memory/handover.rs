@@ -42,6 +42,18 @@ pub struct Handover {
     /// The request has named no candidate, so this leader may choose another one, once.
     #[serde(default)]
     pub may_choose_again: bool,
+    /// `None` if the stop needs no checkpoint, or has had it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checkpoint: Option<FailoverCheckpoint>,
+}
+
+/// The checkpoint before a failover stops a healthy primary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FailoverCheckpoint {
+    /// It begins when the candidate has been accepted.
+    Due,
+    /// The failover waits for it.
+    Running,
 }
 
 /// What is remembered of requests in `/failover`.

@@ -33,7 +33,7 @@ pub use bootstrap::Bootstrap;
 pub use doubt::Doubt;
 pub use etcd::{EtcdProgress, RecordRead};
 pub use fencing::{ARM_AGAIN, Fencing};
-pub use handover::{Handover, LeaderRequest, Refusal};
+pub use handover::{FailoverCheckpoint, Handover, LeaderRequest, Refusal};
 pub use hold::{ClientHold, HoldAttempt, HoldStep, OpenHold};
 pub use housekeeping::{Checkpoint, Housekeeping};
 pub use leading::{Leading, Recovered, SteppingDown};
