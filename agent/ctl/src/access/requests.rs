@@ -118,7 +118,7 @@ impl Session {
                 return;
             }
             before = left;
-            let max_age = began.elapsed() + PROFILE_LIMIT;
+            let max_age = began.elapsed() + Duration::from_secs(1);
             let further = self
                 .profiles(&cluster.scope, &urls, max_age.as_secs())
                 .await;

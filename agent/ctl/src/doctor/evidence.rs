@@ -127,6 +127,23 @@ impl Patient<'_> {
         self.received(why, |name, _| self.cluster.profiles.get(name))
     }
 
+    /// For a check that needs every agent to have tried the REST API of the others.
+    pub fn reach(&self) -> Evidence {
+        self.received(OLDER, |_, documents| documents.unreachable.as_ref())
+            .evidence
+    }
+
+    /// For a comparison of the members, which needs their slots and all their parameters.
+    pub fn comparable(&self) -> Evidence {
+        let custom = self.received(OLDER, |name, _| {
+            self.cluster.profiles.get(name)?.custom_settings.as_ref()
+        });
+        custom
+            .evidence
+            .and(self.slots().evidence)
+            .and(self.profiles().evidence)
+    }
+
     /// For a check that needs every PostgreSQL.
     fn running(&self) -> Evidence {
         let running = |name, _| {

@@ -69,7 +69,7 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
     unreachable(patient, notes);
     notes.else_pass(
         CHECK,
-        trials.evidence,
+        patient.reach().and(trials.evidence),
         "the members can log in to each other",
     );
 }
@@ -101,7 +101,7 @@ fn refused_leader(patient: &Patient<'_>, notes: &mut Notes) {
 fn unreachable(patient: &Patient<'_>, notes: &mut Notes) {
     let responding = patient.statuses().members;
     for (from, documents) in &responding {
-        for (to, why) in &documents.unreachable {
+        for (to, why) in documents.unreachable.iter().flatten() {
             if responding.contains_key(to) {
                 let text = format!(
                     "{from} cannot reach the agent of {to} {why}. Switchovers, elections and failsafe_mode need that: \

@@ -109,7 +109,7 @@ pub struct Documents {
     /// `GET /garden`; `None` for a member of Patroni.
     pub report: Option<MemberReport>,
     /// The members whose REST API this member cannot reach, each with the address and the error.
-    pub unreachable: BTreeMap<MemberName, String>,
+    pub unreachable: Option<BTreeMap<MemberName, String>>,
     /// The members that refuse this member's logins; null if the agent has not reported them.
     pub logins: Value,
     /// The problems that the agent has found in the poolers; null if it has not checked them.
@@ -417,7 +417,7 @@ async fn trial(session: &Session, record: &MemberRecord) -> Option<Documents> {
         logins: field("refused"),
         poolers: field("poolers"),
         problems: serde_json::from_value(field("problems")).ok(),
-        unreachable: serde_json::from_value(field("unreachable")).unwrap_or_default(),
+        unreachable: serde_json::from_value(field("unreachable")).ok(),
         ..Documents::default()
     })
 }

@@ -28,7 +28,7 @@ pub fn differences(patient: &Patient<'_>, notes: &mut Notes) {
     }
     notes.else_pass(
         CHECK,
-        patient.slots().evidence.and(patient.profiles().evidence),
+        patient.comparable(),
         "every standby would lead with the same settings, access rules, libraries and archiving",
     );
 }
@@ -43,7 +43,7 @@ pub fn databases(patient: &Patient<'_>, notes: &mut Notes) {
     for (name, profile) in profiles.members {
         let count = profile.unchecked_databases;
         if count > 0 {
-            notes.add(CHECK, Concern::Unchecked, format!("{name}: {count} of the databases were not checked, because a login or a query failed, or a name is not UTF-8"));
+            notes.add(CHECK, Concern::Unchecked, format!("{name}: {count} of the databases were not checked, because a login or a query failed or took too long, or a name is not UTF-8"));
         }
     }
     // Unlogged tables are chosen on purpose, so they are no warning.

@@ -56,12 +56,13 @@ impl Databases {
         profile: &mut Profile,
     ) -> Option<BTreeSet<String>> {
         let names = database_names(client).await.ok()?;
-        let began = clock::now();
-        self.0.retain(|_, visit| began.since(visit.at) < max_age);
-        self.visit(ctx, &names).await;
+        let since = clock::now() - max_age;
+        // Older results stay, because another client may be collecting them.
+        self.0.retain(|name, _| names.contains(name));
+        self.visit(ctx, &names, since).await;
         let mut libraries = BTreeSet::new();
         for name in &names {
-            let visit = self.0.get(name);
+            let visit = self.since(name, since);
             let Some(needs) = visit.and_then(|visit| visit.needs.as_ref()) else {
                 profile.unchecked_databases += 1;
                 profile.pending_databases += usize::from(visit.is_none());
@@ -81,12 +82,16 @@ impl Databases {
         Some(libraries)
     }
 
-    /// Visits the databases without a result, for [`LIMIT`] at most.
-    async fn visit(&mut self, ctx: &PgContext, names: &[String]) {
+    fn since(&self, name: &str, since: MonoTime) -> Option<&Visit> {
+        self.0.get(name).filter(|visit| visit.at >= since)
+    }
+
+    /// Visits the databases without a recent result, for [`LIMIT`] at most.
+    async fn visit(&mut self, ctx: &PgContext, names: &[String], since: MonoTime) {
         let until = Instant::now() + LIMIT;
         let due: Vec<_> = names
             .iter()
-            .filter(|name| !self.0.contains_key(*name))
+            .filter(|name| self.since(name, since).is_none())
             .collect();
         for (index, name) in due.into_iter().enumerate() {
             let needs = match timeout_at(until, needs_of(ctx, name)).await {

@@ -5,7 +5,7 @@ mod settings;
 
 pub(crate) use databases::{COLLATIONS, DEFAULT_COLLATION, Databases};
 
-use crate::postgres::context::SHORT_PROGRAM_LIMIT;
+use crate::postgres::context::{ProgramError, SHORT_PROGRAM_LIMIT};
 use crate::postgres::lossy::Lossy;
 use crate::postgres::{PgContext, conf, connect, libraries};
 use garden_client::{disk, tls};
@@ -62,7 +62,7 @@ pub(crate) async fn collect(
     for name in libraries::missing(ctx, &Vec::from_iter(needed).join(",")).await? {
         profile.defects.insert(format!("the library {name}, which an extension or a logical slot needs, is missing. Install its package"));
     }
-    profile.forbidden_plugins = forbidden(ctx, plugins).await.unwrap_or_default();
+    profile.forbidden_plugins = forbidden(ctx, plugins).await?;
     for name in &profile.forbidden_plugins {
         profile.defects.insert(format!("the installed PostgreSQL does not decode with {name}. Add it to output_plugin_libraries"));
     }
@@ -73,7 +73,9 @@ pub(crate) async fn collect(
 /// Asks the installed program, because `output_plugin_libraries` came with a minor release.
 async fn forbidden(ctx: &PgContext, mut plugins: BTreeSet<String>) -> Option<BTreeSet<String>> {
     const NAME: &str = "output_plugin_libraries";
-    plugins.first()?;
+    if plugins.is_empty() {
+        return Some(plugins);
+    }
     let config = ctx.config();
     let (dir, file) = (
         ctx.data_dir(),
@@ -88,8 +90,12 @@ async fn forbidden(ctx: &PgContext, mut plugins: BTreeSet<String>) -> Option<BTr
             &["-D", dir.to_str()?, "-C", NAME, &file],
             SHORT_PROGRAM_LIMIT,
         )
-        .await
-        .ok()?;
+        .await;
+    let printed = match printed {
+        // This release lacks the parameter, or would not start, which another check reports.
+        Err(ProgramError::Status { .. }) => return Some(BTreeSet::new()),
+        other => other.ok()?,
+    };
     // The file lacks a parameter that the running release does not know.
     let allowed = config
         .postgresql

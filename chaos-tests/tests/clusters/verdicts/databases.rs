@@ -81,8 +81,13 @@ fn among_200_databases_a_missing_library_is_found_and_the_busy_one_is_prewarmed(
     cluster_test("many_databases", async {
         let cluster = prepared(2, json!({"autovacuum": "off"}))?;
         let (leader, standby) = (cluster.member(0)?, cluster.member(1)?);
-        standby.edit(&parameters(json!({"dynamic_library_path": "/nowhere"})))?;
+        let path = format!("$libdir:{}", leader.dir.display());
+        leader.edit(&parameters(json!({"dynamic_library_path": path})))?;
         start(&cluster).await?;
+        let libdir = leader
+            .sql("SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR'")
+            .await?;
+        shell(&leader.dir, &format!("cp {libdir}/tcn.so own.so"))?;
         for number in 0..198 {
             leader.sql(&format!("CREATE DATABASE d{number}")).await?;
         }
@@ -94,16 +99,14 @@ fn among_200_databases_a_missing_library_is_found_and_the_busy_one_is_prewarmed(
         psql(
             &cluster,
             "zoo",
-            "CREATE FUNCTION f() RETURNS trigger LANGUAGE c AS 'tcn', 'triggered_change_notification'",
+            "CREATE FUNCTION f() RETURNS trigger LANGUAGE c AS 'own', 'triggered_change_notification'",
         )?;
         standby
             .sql_until("SELECT count(*) FROM pg_database", "203")
             .await?;
-        let said = reports(&cluster, 1, &[("FAIL", "if node2 led, the library tcn")]).await?;
+        let said = reports(&cluster, 1, &[("FAIL", "if node2 led, the library own")]).await?;
         ensure!(!said.contains("were not checked"), "{said}");
-        standby
-            .reconfigure(&parameters(json!({"dynamic_library_path": "$libdir"})))
-            .await?;
+
         let busy = "CREATE EXTENSION pg_prewarm; CREATE EXTENSION pg_buffercache; \
             CREATE TABLE orders (n int PRIMARY KEY); INSERT INTO orders SELECT generate_series(1, 300000)";
         psql(&cluster, "shop", busy)?;

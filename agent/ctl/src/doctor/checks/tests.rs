@@ -48,7 +48,11 @@ fn cluster() -> Cluster {
     };
     let etcd = EtcdClient::open(&config, Keyspace::new("/service/", "demo")).unwrap();
     let mut cluster = Cluster::new("demo", None, records::snapshot(&texts.collect()), etcd);
-    cluster.profiles = MEMBERS.map(|name| (name.into(), Profile::default())).into();
+    let profile = Profile {
+        custom_settings: Some([].into()),
+        ..Profile::default()
+    };
+    cluster.profiles = MEMBERS.map(|name| (name.into(), profile.clone())).into();
     cluster
 }
 
@@ -59,6 +63,7 @@ fn agent(trouble: Option<&str>) -> Agent {
         )),
         problems: Some(Vec::new()),
         poolers: json!([]),
+        unreachable: Some([].into()),
         ..Documents::default()
     }))
 }
