@@ -152,7 +152,8 @@ fn sentence(scope: &str, (user, purpose, reason, cause): Problem<'_>, pairs: &Pa
             "Write the password that the database has into postgresql.authentication of {from}, {reload}"
         ),
         Some(Cause::LoginRejected) => format!(
-            "Add a line for this login to postgresql.pg_hba of {to}, {reload}. The user has to exist, too"
+            "Add a line for this login to postgresql.pg_hba of {to}, {reload}. If the rules are in the dynamic \
+             configuration, use `gardenctl edit-config` instead. The user has to exist, too"
         ),
         Some(Cause::TooManyConnections) => {
             format!("Raise max_connections and max_wal_senders of {to}")

@@ -69,8 +69,16 @@ pub fn lost(patient: &Patient<'_>, notes: &mut Notes) {
         receipts: patient.receipts.clone(),
         ..patient.facts()
     };
+    // Only the journal of the promoted member shows that discarded commits were never acknowledged.
+    let doubt = patient
+        .statuses()
+        .evidence
+        .shortfall()
+        .map_or_else(String::new, |missing| {
+            format!(". Those commits may never have been acknowledged: that was {missing}")
+        });
     for problem in problems::lost_commits(&facts) {
-        notes.warn(CHECK, problem.text);
+        notes.warn(CHECK, problem.text + &doubt);
     }
     notes.else_pass(
         CHECK,
