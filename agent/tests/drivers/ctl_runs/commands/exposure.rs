@@ -96,7 +96,7 @@ fn doctor_names_the_new_leader_after_a_change_during_the_checks() {
         for stream in slow.incoming().flatten() {
             let mut request = String::new();
             let _ = BufReader::new(&stream).read_line(&mut request);
-            if request.contains("/garden/logins") {
+            if request.starts_with("GET /garden ") {
                 runtime.block_on(stage.put(&promoted));
                 break;
             }
