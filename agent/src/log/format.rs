@@ -79,8 +79,10 @@ impl Formatter {
         };
         let zone = TimeZone::system();
         let dateformat = config.dateformat.clone().filter(|text| {
-            let shown =
-                jiff::fmt::strtime::format(text, &Timestamp::UNIX_EPOCH.to_zoned(zone.clone()));
+            let shown = jiff::fmt::strtime::format(
+                text,
+                &Timestamp::UNIX_EPOCH.to_zoned_datetime(zone.clone()),
+            );
             if let Err(error) = &shown {
                 notes.push(format!("log.dateformat is not used: {error}"));
             }
@@ -195,7 +197,7 @@ impl Formatter {
     }
 
     fn asctime(&self, time: Timestamp) -> String {
-        let local = time.to_zoned(self.zone.clone());
+        let local = time.to_zoned_datetime(self.zone.clone());
         match &self.dateformat {
             // `new` has validated the date format.
             Some(format) => jiff::fmt::strtime::format(format, &local).unwrap_or_default(),

@@ -23,7 +23,7 @@ const PROTO_FORBIDDEN: [&str; 15] = [
     "Instant",
     "SystemTime",
     "Timestamp::now",
-    "Zoned::now",
+    "ZonedDateTime::now",
     "HashMap",
     "HashSet",
     "async fn",

@@ -4,7 +4,7 @@ use super::moment::{self, Unclear};
 use crate::error::{CtlError, CtlResult, says};
 use crate::output::terminal;
 use garden_report::rest::stamp::Stamp;
-use jiff::Zoned;
+use jiff::ZonedDateTime;
 use jiff::tz::TimeZone;
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::os::fd::AsFd;
@@ -132,7 +132,7 @@ impl Drop for Quiet {
 
 /// `YYYY-MM-DD hh:mm:ss.fffff`, local time, with five digits as in `patronictl`.
 pub fn timestamp() -> String {
-    let now = Zoned::now();
+    let now = ZonedDateTime::now();
     format!(
         "{}.{:05}",
         now.strftime("%Y-%m-%d %H:%M:%S"),
@@ -142,12 +142,14 @@ pub fn timestamp() -> String {
 
 /// `YYYY-MM-DD hh:mm:ss`, local time.
 pub fn timestamp_seconds() -> String {
-    Zoned::now().strftime("%Y-%m-%d %H:%M:%S").to_string()
+    ZonedDateTime::now()
+        .strftime("%Y-%m-%d %H:%M:%S")
+        .to_string()
 }
 
 /// The time one hour from now, as an example for prompts.
 pub fn example_time() -> String {
-    let now = Zoned::now();
+    let now = ZonedDateTime::now();
     let later = now.checked_add(jiff::Span::new().hours(1)).unwrap_or(now);
     later.strftime("%Y-%m-%dT%H:%M").to_string()
 }

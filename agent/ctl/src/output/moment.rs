@@ -2,7 +2,7 @@
 
 use garden_report::rest::stamp::Stamp;
 use jiff::tz::TimeZone;
-use jiff::{Timestamp, Zoned};
+use jiff::{Timestamp, ZonedDateTime};
 
 /// Why a text does not name exactly one moment.
 #[derive(Debug, PartialEq, Eq)]
@@ -41,20 +41,20 @@ pub fn parse(text: &str, local: &TimeZone) -> Result<Stamp, Unclear> {
         .and_then(|digits| digits.parse().ok())
     {
         let time = Timestamp::from_second(seconds).or(Err(Unclear::Malformed))?;
-        return with_offset(&time.to_zoned(local.clone()));
+        return with_offset(&time.to_zoned_datetime(local.clone()));
     }
     let named = split_zone(text);
     let (text, zone) = named
         .as_ref()
         .map_or((text, local), |(rest, zone)| (rest, zone));
-    let today = Timestamp::now().to_zoned(zone.clone()).date();
+    let today = Timestamp::now().to_zoned_datetime(zone.clone()).date();
     let stamp = Stamp::parse_loosely(text, today).ok_or(Unclear::Malformed)?;
     if stamp.micros().is_some() {
         return named.is_none().then_some(stamp).ok_or(Unclear::Malformed);
     }
-    let readings = zone.to_ambiguous_zoned(stamp.local());
+    let readings = zone.to_ambiguous_zoned_datetime(stamp.local());
     if let Some(name) = stamp.abbreviation() {
-        let fits = |time: &Zoned| {
+        let fits = |time: &ZonedDateTime| {
             time.datetime() == stamp.local()
                 && time.strftime("%Z").to_string().eq_ignore_ascii_case(name)
         };
@@ -79,7 +79,7 @@ fn split_zone(text: &str) -> Option<(&str, TimeZone)> {
     Some((rest, TimeZone::get(name).ok()?))
 }
 
-fn with_offset(time: &Zoned) -> Result<Stamp, Unclear> {
+fn with_offset(time: &ZonedDateTime) -> Result<Stamp, Unclear> {
     Stamp::parse(&time.strftime("%Y-%m-%dT%H:%M:%S%.f%:z").to_string()).ok_or(Unclear::Malformed)
 }
 

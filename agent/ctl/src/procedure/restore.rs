@@ -63,7 +63,7 @@ fn target(text: &str, zone: &TimeZone, now: Timestamp) -> CtlResult<(Timestamp, 
             "write it as in '2026-11-25 04:05:06+01', or use --to latest",
         );
     };
-    let local = time.to_zoned(zone.clone());
+    let local = time.to_zoned_datetime(zone.clone());
     let echo = format!(
         "{} in this machine's zone, which is {time}",
         local.strftime("%Y-%m-%d %H:%M:%S%.f %Z (%:z)")

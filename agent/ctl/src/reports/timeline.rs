@@ -110,7 +110,7 @@ fn headline(cluster: &Cluster, change: &Change) -> String {
 fn moment(wall_ms: i64) -> String {
     match jiff::Timestamp::from_millisecond(wall_ms) {
         Ok(stamp) => {
-            let zoned = stamp.to_zoned(TimeZone::system());
+            let zoned = stamp.to_zoned_datetime(TimeZone::system());
             zoned.strftime("%Y-%m-%d %H:%M:%S.%3f").to_string()
         }
         Err(_) => format!("{wall_ms} ms"),

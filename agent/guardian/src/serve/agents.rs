@@ -12,7 +12,7 @@ use nix::sys::socket::{
 use proto::fence::wire::Greeting as Hello;
 use proto::fence::wire::{MAX_MESSAGE, Message, Request};
 use proto::time::MonoTime;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::os::linux::net::SocketAddrExt;
 use std::path::Path;
 use std::time::Duration;
@@ -123,9 +123,7 @@ impl Agents {
     /// Accepts all waiting connections.
     pub fn accept(&mut self, now: MonoTime) {
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
-        while let Ok(raw) = accept4(self.listener.as_raw_fd(), flags) {
-            // SAFETY: a descriptor that the kernel has just made for us.
-            let fd = unsafe { OwnedFd::from_raw_fd(raw) };
+        while let Ok(fd) = accept4(&self.listener, flags) {
             let Ok(peer) = getsockopt(&fd, PeerCredentials) else {
                 continue;
             };

@@ -26,7 +26,7 @@ fn without_times(text: &str) -> String {
 
 /// The length of the time at the beginning of the text, if there is one: `YYYY-MM-DD hh:mm[:ss[.fffff]]`.
 fn moment_length(text: &str) -> Option<usize> {
-    let year = jiff::Zoned::now().year().to_string();
+    let year = jiff::ZonedDateTime::now().year().to_string();
     let shape = "0000-00-00 00:00";
     let matches = |length: usize, shape: &str| {
         let part = text.get(..length)?;
