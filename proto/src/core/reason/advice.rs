@@ -144,8 +144,8 @@ pub const ABOUT_RULES: &[(&str, &str)] = &[
     ),
     (
         "wait-login",
-        "Correct postgresql.authentication.replication in the file of this member, then run `gardenctl reload {scope} \
-         {member}`",
+        "If no pg_hba rule admits this login, add one on the leader. Otherwise correct \
+         postgresql.authentication.replication in the file of this member. Then run `gardenctl reload {scope}`",
     ),
     (
         "diverged",
