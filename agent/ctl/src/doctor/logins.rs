@@ -140,8 +140,10 @@ fn sentence(scope: &str, (user, purpose, reason, cause): Problem<'_>, pairs: &Pa
         .unzip::<_, _, BTreeSet<_>, BTreeSet<_>>();
     let alone = pairs.iter().any(|(from, to)| from == to);
     let everybody = !alone && from == to && pairs.len() == from.len() * (from.len() - 1);
+    let several = from.len() > 1;
     let (from, to) = (join(from), join(to));
     let whom = match (alone, everybody) {
+        (true, _) if several => "their own PostgreSQL",
         (true, _) => "its own PostgreSQL",
         (_, true) => "each other",
         _ => to.as_str(),
@@ -195,6 +197,8 @@ mod tests {
         assert!(told(password, &all).starts_with("a, b, c cannot log in to each other as rep"));
         assert!(told(password, &all[..5]).starts_with("a, b, c cannot log in to a, b, c as rep"));
         assert!(told(password, &[("a", "a")]).starts_with("a cannot log in to its own PostgreSQL"));
+        let both = told(password, &[("a", "a"), ("b", "b")]);
+        assert!(both.starts_with("a, b cannot log in to their own PostgreSQL"));
         let rule = told("no pg_hba.conf entry (28000)", &[("b", "a"), ("c", "a")]);
         assert!(
             rule.contains("b, c cannot log in to a as rep") && rule.contains("pg_hba of a"),
