@@ -1,6 +1,7 @@
 //! `POST /garden/procedure`: the steps of `gardenctl upgrade` and `gardenctl restore`.
 //!
-//! Access to the REST API alone cannot replace any data: each request must match `/procedure` or `/rehearsal` in etcd.
+//! Access to the REST API alone cannot replace any data: a step that changes anything must match `/procedure` or
+//! `/rehearsal` in etcd.
 
 use super::RestRequest;
 use super::answer::Answer;
@@ -98,9 +99,9 @@ fn admit(
     me: &MemberName,
 ) -> Result<Option<Procedure>, String> {
     match Procedure::read(snapshot)? {
-        None if request.is_permitted_survey(snapshot) => Ok(None),
+        None if request.only_inspects() || request.is_permitted_survey(snapshot) => Ok(None),
         None if matches!(request.step, Step::Survey(_)) => {
-            Err("etcd does not permit this check: another command has taken over, or gardenctl is older than the agent".into())
+            Err("etcd does not permit this rehearsal: another command has taken over, or gardenctl is older than 0.4.0".into())
         }
         None => Err("etcd shows no upgrade or restore in progress".into()),
         Some(procedure) if procedure.run != request.run => Err(format!(

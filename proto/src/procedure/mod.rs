@@ -194,6 +194,12 @@ pub struct Request {
 }
 
 impl Request {
+    /// Whether this is the survey for a restore. It starts no rehearsal, so it needs no key in etcd, which `gardenctl`
+    /// 0.3.0 would not write.
+    pub fn only_inspects(self) -> bool {
+        matches!(self.step, Step::Survey(Goal::Restore(_)))
+    }
+
     /// Whether this is the survey that `/rehearsal` permits.
     pub fn is_permitted_survey(self, snapshot: &Snapshot) -> bool {
         let entry = snapshot.entries.get(&Key::Rehearsal.to_string());

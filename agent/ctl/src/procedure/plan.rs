@@ -154,14 +154,19 @@ pub async fn survey(
         run: agents.run,
         step: Step::Survey(procedure.goal),
     };
-    let permission = Op::put(Key::Rehearsal, serde_json::json!(request).to_string());
-    cluster
-        .commit(&Txn::when(Vec::new(), vec![permission]))
-        .await?;
+    let rehearses = !request.only_inspects();
+    if rehearses {
+        let permission = Op::put(Key::Rehearsal, serde_json::json!(request).to_string());
+        cluster
+            .commit(&Txn::when(Vec::new(), vec![permission]))
+            .await?;
+    }
     let results = agents.each(request.step, None).await;
-    cluster
-        .commit(&Txn::when(Vec::new(), vec![Op::Delete(Key::Rehearsal)]))
-        .await?;
+    if rehearses {
+        cluster
+            .commit(&Txn::when(Vec::new(), vec![Op::Delete(Key::Rehearsal)]))
+            .await?;
+    }
     let (mut reports, mut advice) = (Reports::new(), String::from("correct the cause"));
     for (name, result) in results {
         let report = result.unwrap_or_else(|err| {

@@ -4,7 +4,7 @@ use super::{builder, has_rows, refused, writer};
 use anyhow::{Context, Result, ensure};
 use chaos_tests::procedures::{restorable, shell, whole};
 use chaos_tests::steps::BOOTSTRAP_LIMIT;
-use chaos_tests::{Cluster, Member, cluster_test, wait};
+use chaos_tests::{Binaries, Builder, Cluster, Member, cluster_test, wait};
 use serde_json::json;
 
 const ORDERS: &str = "SELECT count(*) FROM orders";
@@ -188,4 +188,25 @@ mod quick {
             Ok(())
         });
     }
+}
+
+#[test]
+fn the_gardenctl_of_version_0_3_restores_with_current_agents() {
+    cluster_test("restore_released", async {
+        let mut binaries = Binaries::find()?;
+        binaries.ctl = format!("{}/gardenctl", std::env::var("GARDEN_RELEASED")?).into();
+        let cluster = restorable(Builder::new(binaries).quick().etcds(1).members(2)).await?;
+        let leader = whole(&cluster).await?;
+        leader.sql("CREATE TABLE orders AS SELECT 1").await?;
+        let time = leader.sql("SELECT now()").await?;
+        leader.sql("DROP TABLE orders").await?;
+        cluster
+            .ctl_ok(&["restore", "--to", &time, "--force"])
+            .await?;
+        ensure!(whole(&cluster).await?.sql(ORDERS).await? == "1");
+        cluster
+            .ctl_ok(&["restore", "--finish", "--force"])
+            .await
+            .map(drop)
+    });
 }
