@@ -105,9 +105,9 @@ minor_upgrade() {
     done
     whole || die "the cluster is not healthy"
     none_lost
-    docker ps --format '{{.ID}}' | sort >"$work/containers"
+    docker ps --filter name=gardenos- --format '{{.ID}}' | sort >"$work/containers"
     "$stack/scripts/upgrade-nodes" >/dev/null
-    docker ps --format '{{.ID}}' | sort | cmp - "$work/containers" || die "a second upgrade changes something"
+    docker ps --filter name=gardenos- --format '{{.ID}}' | sort | cmp - "$work/containers" || die "a second upgrade changes something"
 }
 
 replace_node() {
