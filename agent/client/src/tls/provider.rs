@@ -18,6 +18,10 @@ use std::sync::{Arc, LazyLock};
 /// The crypto provider of this process, built once.
 pub(super) fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
+        #[expect(
+            deprecated,
+            reason = "only for lack of a post-quantum key exchange, which would need the large C library AWS-LC"
+        )]
         let mut provider = ring::default_provider();
         let known = provider.signature_verification_algorithms;
         provider.signature_verification_algorithms = with_p521(&known);
