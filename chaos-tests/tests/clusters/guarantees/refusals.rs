@@ -4,7 +4,7 @@ use super::{quorum, synchronous};
 use crate::networked::{Fixture, pg_hba, scene};
 use anyhow::{Result, ensure};
 use chaos_tests::netns::{Cut, SUBNET};
-use chaos_tests::{Fault, Member, session};
+use chaos_tests::{Fault, Member, session, steps, wait};
 use serde_json::{Value, json};
 
 async fn refuse_promotions(member: &Member) -> Result<()> {
@@ -77,6 +77,32 @@ fn corrected_rules_reach_the_running_servers_of_restarted_agents() {
         }
         set_access(&scene, pg_hba()).await?;
         scene.recovers_without_loss().await
+    });
+}
+
+#[test]
+fn rules_that_were_closed_by_hand_stay_until_a_reload() {
+    scene(1, json!({}), async |scene| {
+        let member = scene.member(0)?;
+        let client = session::client(member.postgres_port).await?;
+        let (file, closed) = (
+            member.data_dir().join("pg_hba.conf"),
+            "host all all all reject\n",
+        );
+        std::fs::write(&file, closed)?;
+        client.batch_execute("SELECT pg_reload_conf()").await?;
+        wait::until("logins to be refused", steps::SETTLE_LIMIT, || async {
+            let login = session::client(member.postgres_port).await;
+            login.err().ok_or_else(|| String::from("they are accepted"))
+        })
+        .await?;
+        let end_sessions = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
+                            WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()";
+        client.batch_execute(end_sessions).await?;
+        member.logs("refuses our login").await?;
+        ensure!(std::fs::read_to_string(&file)? == closed);
+        set_access(&scene, pg_hba()).await?;
+        scene.writes_on(&[0]).await
     });
 }
 
