@@ -28,6 +28,7 @@ mod requests;
 mod rewound;
 mod slots;
 mod standby_cluster;
+mod stopped_leader;
 mod timelines;
 mod unattended;
 mod unreadable_state;

@@ -227,7 +227,12 @@ fn stopped_leader(race: &Race<'_>) -> Option<Verdict> {
         && race.view.highest_timeline() <= Some(timeline)
         && !is_tagged
         && lacks_commits;
-    (applies && !status.is_some_and(is_final)).then(|| Verdict::LeaderHasMore {
+    // A leader that is locked out cannot take the lock yet, so its position would not hold us back.
+    let is_back = status.is_some_and(|status| {
+        let is_better = peer_is_better(race, &record.owner, status).is_some();
+        is_final(status) && !(status.locked_out && is_better)
+    });
+    (applies && !is_back).then(|| Verdict::LeaderHasMore {
         peer: record.owner.clone(),
     })
 }

@@ -177,7 +177,7 @@ impl std::fmt::Display for Verdict {
             ),
             Self::LeaderHasMore { peer } => write!(
                 f,
-                "the last leader, {peer}, has shut down with more WAL: waiting up to ttl for its return"
+                "the last leader, {peer}, has shut down with more WAL: waiting up to ttl until it can lead"
             ),
             Self::Diverged => f.write_str("my WAL has diverged from that of the last leader"),
             Self::PeerReplays { peer, .. } => write!(

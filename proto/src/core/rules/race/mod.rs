@@ -290,8 +290,10 @@ fn won(cx: &mut Context, since: MonoTime, admitted: Admitted, elected: &Elected)
         elected.delay(&cx.settings.cluster),
         elected.verdict().clone(),
     );
-    let since = match elected.proof() {
-        Proof::Operator => requested_at(cx).max(since),
+    let since = match (elected.proof(), &verdict) {
+        (Proof::Operator, _) => requested_at(cx).max(since),
+        // What has delayed us, such as wrong access rules, has probably delayed the last leader just as long.
+        (_, Verdict::LeaderHasMore { .. }) => cx.memory.race.await_leader(cx.seen.now),
         _ => since,
     };
     if cx.seen.now < since + delay {

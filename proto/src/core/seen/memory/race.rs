@@ -18,6 +18,9 @@ pub struct Race {
     /// When the `primary_race_backoff` delay began.
     #[serde(rename = "race_backoff_since")]
     backoff_since: Option<MonoTime>,
+    /// When we first left the lock to a last leader that has shut down with more WAL.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    awaits_leader_since: Option<MonoTime>,
 }
 
 impl Race {
@@ -39,6 +42,11 @@ impl Race {
         ))
     }
 
+    /// Notes that only the last leader's commits keep us from taking the lock, and returns since when.
+    pub fn await_leader(&mut self, now: MonoTime) -> MonoTime {
+        *self.awaits_leader_since.get_or_insert(now)
+    }
+
     /// We have won. The position is kept, because the next race checks whether WAL has arrived since.
     pub(super) fn won(&mut self) {
         *self = Self {
@@ -53,6 +61,7 @@ impl Race {
     pub fn look(&mut self, free: bool, record: Option<Revision>) {
         if !free || self.free_of != record {
             self.free_since = None;
+            self.awaits_leader_since = None;
             self.free_of = record;
         }
     }
