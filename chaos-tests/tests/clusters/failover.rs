@@ -147,6 +147,26 @@ fn standby_lost_is_not_a_failover() {
     });
 }
 
+#[test]
+fn a_standby_that_was_stopped_by_hand_is_started() {
+    cluster_test("standby_stopped", async {
+        let cluster = Builder::from_environment()?.quick().start().await?;
+        let before = cluster.settle(BOOTSTRAP_LIMIT).await?;
+        let standby = cluster.member(*before.replicas.first().context("a standby")?)?;
+        let stopped = standby.postmaster().context("a postmaster")?;
+        // A waiting `pg_ctl` could mistake the new server for the old one.
+        cluster.pg_ctl(standby, &["stop", "--no-wait"])?;
+        wait::until("a new postmaster", SETTLE_LIMIT, || async {
+            let started = standby.postmaster().filter(|pid| *pid != stopped);
+            started.ok_or_else(|| String::from("there is none"))
+        })
+        .await?;
+        let after = cluster.settle(SETTLE_LIMIT).await?;
+        ensure!(after.leader == before.leader && after.replicas == before.replicas);
+        Ok(())
+    });
+}
+
 /// The leader's agent is suspended (`SIGSTOP`) until another member leads. One writer uses HAProxy, and a second one
 /// always uses the old primary. If both got acknowledgements at the same time, there would be two primaries.
 #[test]

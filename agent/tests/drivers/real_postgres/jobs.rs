@@ -325,6 +325,19 @@ fn a_diverged_standby_acknowledges_what_it_does_not_have() {
 }
 
 #[test]
+fn a_clone_requests_a_fast_checkpoint() {
+    as_postgres(async {
+        let logged = "postgresql: {parameters: {log_replication_commands: on}}";
+        let a = primary("a", 23034, logged).await;
+        let _b = standby("b", 23035, &a).await;
+        let log = std::fs::read_to_string(a.data().join("log/server.log")).expect("a log");
+        let command = log.lines().find(|line| line.contains("BASE_BACKUP"));
+        let command = command.expect("a base backup").to_lowercase();
+        assert!(command.contains("fast"), "{command}");
+    });
+}
+
+#[test]
 fn a_cancelled_clone_restarts_from_scratch() {
     as_postgres(async {
         let a = primary("a", 23030, "").await;
