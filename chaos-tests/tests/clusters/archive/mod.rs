@@ -32,7 +32,12 @@ fn archiving(members: u16) -> Result<(Cluster, PathBuf)> {
 
 /// Completes `count` segments, and returns their names.
 async fn segments(leader: &Member, count: usize) -> Result<Vec<String>> {
-    let (client, mut names) = (session::client(leader.postgres_port).await?, Vec::new());
+    let client = wait::until("a session", SETTLE_LIMIT, || async {
+        let client = session::client(leader.postgres_port).await;
+        client.map_err(|err| format!("{err:#}"))
+    })
+    .await?;
+    let mut names = Vec::new();
     for _ in 0..count {
         client
             .batch_execute("SELECT pg_logical_emit_message(true, 'test', '')")

@@ -14,12 +14,14 @@ const METRIC: &str = "garden_agent_postgres_stalled";
 
 #[test]
 fn a_stopped_postmaster_is_reported_and_then_a_standby_takes_over() {
-    let dynamic = json!({ "garden": { "primary_stall_timeout": "8s" } });
-    scene(json!(true), dynamic, async |scene| {
+    let timeout = |time: &str| json!({ "garden": { "primary_stall_timeout": time } });
+    scene(json!(true), timeout("300s"), async |scene| {
         let writer = Writer::through_haproxy(&scene.cluster).await?;
         let from = Instant::now();
-        let outlook = "It requests a failover when that has lasted for 8s";
+        let outlook = "It requests a failover when that has lasted for 300s";
         let postmaster = stop_and_see_reports(scene, outlook).await?;
+        // The takeover ends the reported state, so it must not be due before the tools have responded.
+        scene.cluster.patch(timeout("8s")).await?;
 
         let successor = scene.cluster.member(scene.synchronous()?)?;
         let port = successor.postgres_port;
@@ -72,7 +74,6 @@ async fn stop_and_see_reports(scene: &Fixture, outlook: &str) -> Result<i32> {
     let key = format!("members/{}", leader.name);
     let troubled = |record: &Value| record["garden_trouble"] == "no_sessions";
     cluster.key_until(&key, "the trouble", troubled).await?;
-    // Query all tools concurrently, because the reported state ends with the takeover.
     let (list, (status, doctor), ()) = tokio::try_join!(
         cluster.ctl_ok(&["list"]),
         cluster.ctl(&["doctor"]),

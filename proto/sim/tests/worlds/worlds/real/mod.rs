@@ -188,6 +188,18 @@ impl Pair {
         self.end = end.parse().expect("a position");
     }
 
+    /// A restarted standby reports less WAL than it has only until more arrives, and the primary's background writer adds
+    /// a record every 15 s. So that process is suspended, until the primary's own shutdown needs it.
+    fn before_stop_of(&self, who: Ask) {
+        if who == Ask::Primary {
+            return self.primary.signal_all("CONT");
+        }
+        let query = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'background writer'";
+        if let Ok(pid) = self.primary.query(query, "10") {
+            server::signal("STOP", &[pid]);
+        }
+    }
+
     fn let_in(&self, text: &str) {
         let file = self.standby.dir.join("data/pg_hba.conf");
         fs::write(file, text).expect("write");
@@ -206,11 +218,13 @@ impl World for Pair {
             }
             Do::Replay => self.standby.set("recovery_min_apply_delay", "0"),
             Do::Crash(who) => {
+                self.before_stop_of(who);
                 let server = self.server(who);
                 server.signal("QUIT");
                 until("its end", || server.gone());
             }
             Do::Stop(who) => {
+                self.before_stop_of(who);
                 let server = self.server(who);
                 server.signal("INT");
                 until("the end of its sessions", || {
