@@ -189,10 +189,10 @@ impl Pair {
     }
 
     /// A restarted standby reports less WAL than it has only until more arrives, and the primary's background writer adds
-    /// a record every 15 s. So that process is suspended, until the primary's own shutdown needs it.
+    /// a record every 15 s. So that process is suspended for the rest of the script.
     fn before_stop_of(&self, who: Ask) {
         if who == Ask::Primary {
-            return self.primary.signal_all("CONT");
+            return;
         }
         let query = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'background writer'";
         if let Ok(pid) = self.primary.query(query, "10") {
