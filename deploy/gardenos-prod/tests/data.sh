@@ -105,7 +105,7 @@ restored() {
     dump_old "$var/final" >"$work/dump.log"
     ! grep -x _supabase "$var/final/databases" || die "the database of analytics cannot be left out"
     old_sql crm "create schema cron; create table cron.job as select 7 as jobid, 'select masks.http_post()' as command"
-    for right in 'the pg_cron job 7 fails' 'sales.announce() fails, because it uses masks.http_post of pgjwt, and so do writes to sales.leads' 'the webhook tell' 'the view public.signed is'; do
+    for right in 'the pg_cron job 7 fails' 'sales.announce() fails, because it uses masks.http_post of citext, and so do writes to sales.leads' 'the webhook tell' 'the view public.signed is'; do
         reports "$right" database_changes
     done
     old_sql crm 'drop table cron.job; drop schema cron'
