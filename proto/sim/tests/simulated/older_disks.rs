@@ -1,8 +1,10 @@
 //! Disks that go back in time. Member 0 is the first leader.
 
+use super::fixed::with_seeds;
 use super::scenarios::{roles, with_every_seed};
+use sim::clock::MS;
 use sim::faults::Kind::{self, *};
-use sim::run::presets::USUAL;
+use sim::run::presets::{FILES, USUAL};
 use sim::run::{Outcome, Plan, Shape};
 
 const OPERATOR: &str = "operator-names-candidate";
@@ -101,5 +103,22 @@ fn after_all_disks_were_reverted_an_operator_names_the_leader() {
         run(shape, &faults, |o, _| {
             o.count(OPERATOR) == 1 && o.promotions == 1
         });
+    }
+}
+
+/// The leader stops while the other member is being rewound, and returns without the WAL that the rewind needs.
+#[test]
+fn a_rewound_standby_does_not_wait_for_wal_that_its_leader_has_lost() {
+    let preset = FILES.iter().find(|preset| preset.name == "ttl 60");
+    let shape = Shape::of(preset.expect("a preset"), 2, "off");
+    for stop in (10_750..12_000).step_by(250) {
+        let faults = [
+            (OlderDisk, 1, 0, stop + 2_000),
+            (AgentCrash, 0, 3_471, 6_927),
+            (Shutdown, 1, stop, 4_000),
+        ];
+        let mut plan = Plan::written(shape.clone(), &faults);
+        plan.conditions.distant = Some((plan.faults[0].node, 40 * MS));
+        with_seeds(20, plan, |outcome| outcome.leader.is_some());
     }
 }

@@ -86,7 +86,9 @@ pub fn start_needs_another_source(cx: &mut Context, since: MonoTime) -> Option<R
         return None;
     }
     let target = upstream::target(cx, &leader);
-    if !target.streams() || target == *postgres.upstream() || !runs_as_primary(cx, &leader) {
+    // The same member may lead again without the WAL that we wait for, if its disk was reverted.
+    let is_new_source = target != *postgres.upstream();
+    if !target.streams() || !(is_new_source || diverged) || !runs_as_primary(cx, &leader) {
         return None;
     }
     if cx.seen.now < since + NOT_STREAMING_LIMIT {
@@ -102,6 +104,7 @@ pub fn start_needs_another_source(cx: &mut Context, since: MonoTime) -> Option<R
     };
     let restart_helps = match divergence::check(postgres, lineage) {
         divergence::Divergence::Need { .. } => true,
+        _ if !is_new_source => false,
         divergence::Divergence::Same => lacks_wal || control.is_backup,
         divergence::Divergence::Unknown { .. } => lacks_wal,
     };
