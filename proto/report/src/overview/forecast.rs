@@ -299,6 +299,7 @@ fn barred(verdict: &Verdict) -> Option<String> {
         | Verdict::PeerReplays { .. }
         | Verdict::PeerIsFitter { .. }
         | Verdict::LeaderRecovers { .. }
+        | Verdict::LeaderIsSilent { .. }
         | Verdict::LeaderHasMore { .. }
         | Verdict::LeaveTo { .. }
         | Verdict::SteppingDown { .. } => return None,

@@ -75,3 +75,15 @@ fn a_failover_takes_place_although_its_checkpoint_outlasts_ttl() {
     plan.conditions.checkpoint = 60 * SEC;
     with_seeds(2, plan, |run| run.reached("handover-stop"));
 }
+
+#[test]
+fn a_rebooted_leader_that_cannot_log_in_is_replaced() {
+    let faults = [(LoginsRefused, 0, 0, LONG), (PowerLoss, 0, 1_700, 3_500)];
+    with_seeds(5, plan(3, "off", &faults), |run| run.pause < 60 * SEC);
+}
+
+#[test]
+fn a_rebooted_leader_whose_logins_fail_briefly_is_awaited() {
+    let faults = [(LoginsRefused, 0, 0, 25_000), (PowerLoss, 0, 1_700, 3_500)];
+    with_seeds(5, plan(3, "off", &faults), |run| run.pause > 20 * SEC);
+}

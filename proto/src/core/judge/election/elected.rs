@@ -81,7 +81,9 @@ impl Elected {
         match self.verdict {
             Verdict::PeerReplays { .. } => REPLAY_GRACE,
             Verdict::PeerInLeadersSite { .. } | Verdict::PeerIsFitter { .. } => TIE_GRACE,
-            Verdict::LeaderRecovers { .. } => config.primary_start_timeout,
+            Verdict::LeaderRecovers { .. } | Verdict::LeaderIsSilent { .. } => {
+                config.primary_start_timeout
+            }
             Verdict::LeaderHasMore { .. } => config.timing.ttl(),
             Verdict::HigherPriority { .. } => PRIORITY_GRACE + config.primary_race_backoff,
             _ => Duration::ZERO,

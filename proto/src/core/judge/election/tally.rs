@@ -203,8 +203,13 @@ fn recovering_leader(race: &Race<'_>) -> Option<Verdict> {
             .and_then(|member| member.trouble)
             .is_some_and(|trouble| trouble.is_outage())
         && race.config.standby_cluster.is_none();
-    (applies && recovers).then(|| Verdict::LeaderRecovers {
-        peer: record.owner.clone(),
+    let reports_recovery =
+        (answer.status.as_ref()).is_some_and(|status| status.lower_bound || status.starting);
+    let is_silent = member.is_some_and(|member| member.is_running()) && !reports_recovery;
+    let peer = record.owner.clone();
+    (applies && recovers).then_some(match is_silent {
+        true => Verdict::LeaderIsSilent { peer },
+        false => Verdict::LeaderRecovers { peer },
     })
 }
 

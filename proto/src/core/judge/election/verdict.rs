@@ -97,6 +97,11 @@ pub enum Verdict {
         /// The name of the last leader.
         peer: MemberName,
     },
+    /// The last leader's PostgreSQL has started again, but does not respond to its agent. We wait for `ttl`.
+    LeaderIsSilent {
+        /// The name of the last leader.
+        peer: MemberName,
+    },
     /// The last leader has shut down with asynchronous commits that we may lack. We wait for `ttl`.
     LeaderHasMore {
         /// The name of the last leader.
@@ -174,6 +179,10 @@ impl std::fmt::Display for Verdict {
             Self::LeaderRecovers { peer } => write!(
                 f,
                 "the last leader, {peer}, is recovering and may have more commits"
+            ),
+            Self::LeaderIsSilent { peer } => write!(
+                f,
+                "the last leader, {peer}, may have more commits: waiting up to ttl until its PostgreSQL responds"
             ),
             Self::LeaderHasMore { peer } => write!(
                 f,

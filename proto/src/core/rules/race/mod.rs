@@ -296,7 +296,7 @@ fn won(cx: &mut Context, since: MonoTime, admitted: Admitted, elected: &Elected)
         (_, Verdict::LeaderHasMore { .. }) => cx.memory.race.await_leader(cx.seen.now),
         _ => since,
     };
-    if cx.seen.now < since + delay {
+    if !leader_stays_silent(cx, &verdict) && cx.seen.now < since + delay {
         return Reason::NotBest { verdict };
     }
     admitted.claim(cx, &Complete::elected(elected));
@@ -309,7 +309,16 @@ fn won(cx: &mut Context, since: MonoTime, admitted: Admitted, elected: &Elected)
     }
 }
 
+/// Guarantee L11: a server that has started and does not respond gets `ttl`, not the time of a recovery. The worst
+/// case: it would have responded later, and its last asynchronous commits are lost.
+fn leader_stays_silent(cx: &mut Context, verdict: &Verdict) -> bool {
+    let is_silent = matches!(verdict, Verdict::LeaderIsSilent { .. });
+    let since = cx.memory.race.note_silent_leader(is_silent, cx.seen.now);
+    since.is_some_and(|since| cx.seen.now >= since + cx.settings.cluster.timing.ttl())
+}
+
 fn lost(cx: &mut Context, race: &Race<'_>, since: MonoTime, verdict: Verdict) -> Reason {
+    cx.memory.race.note_silent_leader(false, cx.seen.now);
     let waited = cx.seen.now.since(requested_at(cx).max(since));
     match verdict {
         Verdict::SteppingDown { .. } if waited >= CANDIDATE_GRACE => {

@@ -21,6 +21,9 @@ pub struct Race {
     /// When we first left the lock to a last leader that has shut down with more WAL.
     #[serde(skip_serializing_if = "Option::is_none")]
     awaits_leader_since: Option<MonoTime>,
+    /// Since when the last leader's restarted PostgreSQL has not responded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    leader_silent_since: Option<MonoTime>,
 }
 
 impl Race {
@@ -47,6 +50,12 @@ impl Race {
         *self.awaits_leader_since.get_or_insert(now)
     }
 
+    /// Notes whether we wait for a last leader whose PostgreSQL does not respond, and returns since when.
+    pub fn note_silent_leader(&mut self, is_silent: bool, now: MonoTime) -> Option<MonoTime> {
+        self.leader_silent_since = is_silent.then(|| self.leader_silent_since.unwrap_or(now));
+        self.leader_silent_since
+    }
+
     /// We have won. The position is kept, because the next race checks whether WAL has arrived since.
     pub(super) fn won(&mut self) {
         *self = Self {
@@ -62,6 +71,7 @@ impl Race {
         if !free || self.free_of != record {
             self.free_since = None;
             self.awaits_leader_since = None;
+            self.leader_silent_since = None;
             self.free_of = record;
         }
     }
