@@ -61,8 +61,15 @@ impl World {
         let overlaps =
             by_default && primaries.len() > 1 && primaries.iter().any(|n| self.is_cut_off(*n));
         let overlaps = overlaps && !self.a_primary_outlasts_the_pause();
-        // The manual allows about a second.
-        if lasting(&mut self.checks.harm.overlap_since, overlaps, self.now) >= SEC {
+        // The manual allows about a second. Behind a rejecting firewall the standbys do not wait, and a second fault
+        // can hide that from the leader: a dead standby still seems connected. A stalled agent notices nothing, and its
+        // health check fails when its patience has run out.
+        let notice = match self.conditions.rejecting && self.faults.len() > 1 {
+            true if self.faults.iter().any(|f| f.kind == Kind::LoopStall) => PATIENCE,
+            true => PATIENCE / 2,
+            false => 0,
+        };
+        if lasting(&mut self.checks.harm.overlap_since, overlaps, self.now) >= SEC + notice {
             self.fail(
                 "overlap: a primary that was cut off passes the health check beside its successor",
             );

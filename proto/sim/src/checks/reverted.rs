@@ -19,6 +19,8 @@ pub struct Reverted {
     dropped: BTreeSet<usize>,
     /// The highest position of each branch that a leader has written to `/status`.
     published: BTreeMap<usize, u64>,
+    /// When each of these positions was written.
+    published_at: BTreeMap<usize, T>,
     /// Branches that a reverted member has begun without an operator's failover, below the WAL of a standby.
     unnoticed: BTreeSet<usize>,
 }
@@ -47,6 +49,7 @@ impl World {
         if let Some(optime) = optime.filter(|_| self.nodes[n].pg.writable()) {
             let branch = self.nodes[n].disk.branch;
             self.checks.reverted.published.insert(branch, optime.0);
+            self.checks.reverted.published_at.insert(branch, self.now);
         }
     }
 
@@ -55,7 +58,10 @@ impl World {
         let optime = self.checks.reverted.published.get(&commit.branch);
         let is_covered = |c: &&Commit| c.branch == commit.branch && Some(&c.lsn) <= optime;
         let covered = self.commits.iter().filter(is_covered);
-        let last = covered.rev().find_map(|c| c.acked_at);
+        // The position also covers commits that were still waiting, which prove nothing about what the leader knew.
+        let written = self.checks.reverted.published_at.get(&commit.branch);
+        let mut acknowledged = covered.rev().filter_map(|c| c.acked_at);
+        let last = acknowledged.find(|at| Some(at) <= written);
         commit
             .acked_at
             .is_some_and(|at| Some(at + NOTICED_WITHIN) <= last)
