@@ -193,16 +193,7 @@ impl std::fmt::Display for Verdict {
                 f,
                 "{peer} was restarted and replays its own WAL: its final position is not known yet"
             ),
-            Self::NotEnoughVotes { have, need } => {
-                // A member that is not a voter needs one more vote.
-                let more = i64::from(*have < 0);
-                let have = have + more;
-                let need = i64::from(*need) + more;
-                write!(
-                    f,
-                    "only {have} of {need} other voters confirmed my position"
-                )
-            }
+            Self::NotEnoughVotes { have, need } => f.write_str(&too_few_votes(*have, *need)),
             Self::LeaveTo { candidate } => write!(f, "{candidate} is the candidate of the request"),
             Self::SteppingDown { .. } => {
                 f.write_str("a switchover away from this member was requested")
@@ -216,4 +207,12 @@ fn old_timeline(mine: Option<Timeline>, cluster: Timeline) -> String {
         Some(mine) => format!("my timeline {mine} is older than the cluster's {cluster}"),
         None => format!("my timeline is not known, the cluster's is {cluster}"),
     }
+}
+
+fn too_few_votes(have: i64, need: u32) -> String {
+    // A member that is not a voter needs one more vote.
+    let more = i64::from(have < 0);
+    let have = have + more;
+    let need = i64::from(need) + more;
+    format!("only {have} of {need} other voters confirmed my position")
 }
