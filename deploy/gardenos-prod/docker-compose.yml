@@ -2,9 +2,10 @@
 # without analytics. For `docker compose` (version 2) and docker-compose 1.29 alike; start it with
 # scripts/compose, which selects the installed version and passes .env.production to it.
 #
-# The cluster's components do not wait for each other in `depends_on`: they can start in any order, and the stack must
-# start even if one is lost. Supabase's services wait for HAProxy, which is healthy when port 5000 reaches a writable
-# server.
+# The cluster's components have no `depends_on`: they can start in any order, and the stack must start even if one is
+# lost. With it, `up haproxy` would replace all outdated nodes at once, and Compose 2.26 would regard each container that
+# was created with --no-deps as outdated. Supabase's services wait for HAProxy, which is healthy when port 5000 reaches a
+# writable server.
 #
 # No secret is in this file or in the environment of etcd, the nodes or HAProxy: they read files below
 # runtime/ and certs/, which scripts/make-secrets and scripts/make-certs write.
@@ -101,7 +102,6 @@ x-postgres: &postgres
     rtprio: 10
     nofile: 65536
     core: 0
-  depends_on: [etcd-1]
   healthcheck:
     test: [CMD, gardenos-health]
     interval: 5s
@@ -199,8 +199,6 @@ services:
       dockerfile: deploy/Dockerfile
       target: haproxy
     stop_grace_period: 10s
-    # HAProxy must start even if a node is down.
-    depends_on: [postgres-1, postgres-2, postgres-3]
     networks: [database, services]
     ports:
       - "${BIND_DATABASE:-127.0.0.1}:${DATABASE_PORT:-5000}:5000"
@@ -235,7 +233,6 @@ services:
       context: ../..
       dockerfile: deploy/Dockerfile
       target: pgbouncer
-    depends_on: [haproxy]
     # The agents reach its console in the network "database".
     networks: [database, services]
     ports:

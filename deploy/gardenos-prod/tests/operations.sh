@@ -95,6 +95,7 @@ minor_upgrade() {
     printf 'FROM gardenos/postgres:15\nLABEL rebuilt=yes\n' | docker build -q -t gardenos/postgres:15 - >/dev/null
     wanted=$(docker image inspect -f '{{.Id}}' gardenos/postgres:15)
     [ "$wanted" != "$before" ] || die "the image is the same"
+    replaces_nothing compose up -d haproxy
     start_writer
     sleep 1
     "$stack/scripts/upgrade-nodes" 2>&1 | sed 's/^/    /'
@@ -105,9 +106,17 @@ minor_upgrade() {
     done
     whole || die "the cluster is not healthy"
     none_lost
-    docker ps --filter name=gardenos- --format '{{.ID}}' | sort >"$work/containers"
-    "$stack/scripts/upgrade-nodes" >/dev/null
-    docker ps --filter name=gardenos- --format '{{.ID}}' | sort | cmp - "$work/containers" || die "a second upgrade changes something"
+    replaces_nothing "$stack/scripts/upgrade-nodes"
+    # The scripts start services with --no-deps, and operators without.
+    replaces_nothing compose up -d --no-deps haproxy
+    replaces_nothing compose up -d postgres-1 postgres-2 postgres-3 haproxy
+}
+
+# replaces_nothing COMMAND...: checks that the command succeeds, and that the stack has the same containers afterwards.
+replaces_nothing() {
+    compose ps -q | sort >"$work/containers"
+    "$@" >"$work/repeated.log" 2>&1 || { cat "$work/repeated.log" && die "'$*' fails"; }
+    compose ps -q | sort | cmp -s - "$work/containers" || { cat "$work/repeated.log" && die "'$*' replaces a container"; }
 }
 
 replace_node() {
