@@ -5,7 +5,7 @@ use anyhow::{Context, Result, ensure};
 use chaos_tests::netns::Cut;
 use chaos_tests::ports::Ports;
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, REST, SETTLE_LIMIT};
-use chaos_tests::{Builder, Cluster, Fault, Writer, checker, cluster_test, ports};
+use chaos_tests::{Builder, Cluster, Fault, Writer, checker, cluster_test, ports, wait};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
@@ -73,7 +73,12 @@ fn another_clusters_primary_at_the_old_leaders_address_prevents_no_election() {
         status["patroni"]["scope"] = json!("another");
         status["database_system_identifier"] = json!("1");
         old.lose()?;
-        let listener = TcpListener::bind(ports::loopback(old.rest_port)).await?;
+        // A killed agent keeps its socket until its last thread has exited.
+        let listener = wait::until("the old leader's port", SETTLE_LIMIT, || async {
+            let bound = TcpListener::bind(ports::loopback(old.rest_port)).await;
+            bound.map_err(|error| error.to_string())
+        })
+        .await?;
         let response = format!("HTTP/1.0 200 OK\r\n\r\n{status}");
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
