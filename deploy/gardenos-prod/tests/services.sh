@@ -70,11 +70,17 @@ plugins_are() {
 # smoke_names SERVICE COMMAND BREAK REPAIR: the smoke test must fail for this service, and for no other.
 smoke_names() {
     "$2" "$3"
-    ! "$stack/scripts/smoke" --wait 10 >"$work/smoke.log" 2>&1 || die "the smoke test passes although $1 is broken"
-    grep -q "^error: the smoke test failed for $1;" "$work/smoke.log" || { cat "$work/smoke.log" && die "the smoke test does not name only $1"; }
+    # The short wait only saves time. On a busy machine, an intact service can need the default wait.
+    smoke_names_only "$1" --wait 10 || smoke_names_only "$1" || die "the smoke test does not name only $1"
     grep FAILED "$work/smoke.log"
     "$2" "$4"
     "$stack/scripts/smoke" >"$work/smoke.log" 2>&1 || { cat "$work/smoke.log" && die "the smoke test fails after $1 was repaired"; }
+}
+
+# smoke_names_only SERVICE [OPTION...]: whether the smoke test reports only this service. Exits if it reports none.
+smoke_names_only() {
+    ! "$stack/scripts/smoke" "${@:2}" >"$work/smoke.log" 2>&1 || die "the smoke test passes although $1 is broken"
+    grep -q "^error: the smoke test failed for $1;" "$work/smoke.log" || { cat "$work/smoke.log" && return 1; }
 }
 
 # Sign-up and log-in as an application does; no server for mail is set.
