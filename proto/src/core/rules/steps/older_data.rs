@@ -191,7 +191,24 @@ pub fn missing_on_disk(cx: &Context, peers: Option<&Round>) -> Option<WalPoint> 
     let mut reached = [reported, cx.memory.own_wal.flushed(), published(cx)]
         .into_iter()
         .flatten();
-    reached.find(|point| is_beyond(*point, end))
+    // If the cluster has left our timeline, it does not help to have all of it. But `/history` may not show yet that an
+    // operator has made the replaced primary the leader again.
+    let has_led_on_it = cx
+        .memory
+        .own_wal
+        .flushed()
+        .is_some_and(|point| point.timeline == timeline);
+    let later_timeline = view
+        .history
+        .cluster_timeline()
+        .filter(|later| *later > timeline && !has_led_on_it);
+    reached.find(|point| is_beyond(*point, end)).or_else(|| {
+        Some(WalPoint {
+            system: control.system_id,
+            timeline: later_timeline?,
+            lsn: view.history.lines.last()?.lsn,
+        })
+    })
 }
 
 /// Keeps the data as old as it is, until the operator has chosen between it and the later commits in the archive.
