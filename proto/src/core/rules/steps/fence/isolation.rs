@@ -59,7 +59,7 @@ pub(super) fn may_be_replaced(cx: &mut Context, tenure: &Tenure) -> bool {
     } else {
         Duration::ZERO
     };
-    let refusals = refusals(cx, view, at_the_latest);
+    let refusals = refusals(cx, view, tenure.epoch, at_the_latest);
     let unchallenged_until = |due: MonoTime| match refusals {
         Refusals::TooFew => Some(due - unnoticed),
         Refusals::Recent | Refusals::Lasting => Some(now),
@@ -103,7 +103,7 @@ enum Refusals {
 /// A standby takes a refused connection and the end of its stream for the leader's death, and does not wait. A firewall
 /// that rejects shows us the same, so without etcd or grants we must not wait either. The worst case: etcd fails just
 /// when the processes of the synchronous standbys die, and the primary stops although etcd returns within its lease.
-fn refusals(cx: &mut Context, view: &ClusterView, extended: MonoTime) -> Refusals {
+fn refusals(cx: &mut Context, view: &ClusterView, epoch: Epoch, extended: MonoTime) -> Refusals {
     let (now, has_etcd) = (cx.seen.now, cx.seen.dcs.confirmed);
     if cx.memory.leading.failsafe_until() > Some(now) || cx.sample().is_none() {
         return Refusals::TooFew;
@@ -121,7 +121,7 @@ fn refusals(cx: &mut Context, view: &ClusterView, extended: MonoTime) -> Refusal
         return Refusals::TooFew;
     }
     let due = extended + cx.settings.cluster.native.patience.duration() / 2;
-    let recent = refusing(cx, &gone, extended);
+    let recent = refusing(cx, &gone, epoch, extended);
     if has_etcd || now < due || cx.memory.stalls.has_just_ended(now) {
         cx.wake(due.max(now + peers::FIRST_RESULTS));
         // A firewall limits the rate of its refusals, so a repeated request might get none.
@@ -129,9 +129,9 @@ fn refusals(cx: &mut Context, view: &ClusterView, extended: MonoTime) -> Refusal
         peers::poll(cx, &gone, peers::FIRST_RESULTS);
     } else {
         peers::once(cx, &gone, due);
-        if refusing(cx, &gone, due).len() >= needed {
+        if refusing(cx, &gone, epoch, due).len() >= needed {
             if cx.seen.job.is_none() {
-                let text = "etcd is unreachable, and the synchronous standbys refuse connections: they may be taking over";
+                let text = "etcd is unreachable, and the synchronous standbys refuse connections or know a later leader: they may be taking over";
                 cx.log(LogLevel::Warning, text);
             }
             return Refusals::Lasting;
@@ -143,11 +143,15 @@ fn refusals(cx: &mut Context, view: &ClusterView, extended: MonoTime) -> Refusal
     }
 }
 
-/// Those of `whom` that have refused a connection at or after `since`.
-fn refusing(cx: &Context, whom: &Whom, since: MonoTime) -> Whom {
-    let refuses = |name: &&MemberName| {
-        peers::received_from(cx, name, since).is_some_and(|answer| answer.host == Host::Refuses)
+/// Those of `whom` that have refused a connection at or after `since`, or that know a leader after `epoch`. The firewall
+/// may open again after the takeover, before etcd can report it.
+fn refusing(cx: &Context, whom: &Whom, epoch: Epoch, since: MonoTime) -> Whom {
+    let is_refusal = |answer: &PeerAnswer| match &answer.status {
+        Some(status) => status.epoch.known() > Some(epoch),
+        None => answer.host == Host::Refuses,
     };
+    let refuses =
+        |name: &&MemberName| peers::received_from(cx, name, since).is_some_and(is_refusal);
     whom.iter().filter(refuses).cloned().collect()
 }
 
@@ -308,7 +312,7 @@ mod tests {
         let classic = leader(json!({"synchronous_mode": true})).synchronous("a", "b", 0, "b");
         let scene = refused_by(&["b"], classic);
         assert_eq!(
-            refusals(&mut context(&scene), &scene.view(), NOW - SECOND),
+            refusals(&mut context(&scene), &scene.view(), Epoch(1), NOW - SECOND),
             Refusals::TooFew
         );
     }
@@ -318,7 +322,7 @@ mod tests {
         let scene = refused_by(&["b", "c"], quorum());
         let mut cx = context(&scene);
         assert_eq!(
-            refusals(&mut cx, &scene.view(), NOW - SECOND),
+            refusals(&mut cx, &scene.view(), Epoch(1), NOW - SECOND),
             Refusals::Recent
         );
         assert_eq!(cx.actions, []);
@@ -333,7 +337,8 @@ mod tests {
             .peers
             .values_mut()
             .for_each(|answer| answer.asked_at = NOW);
-        let found = |scene: &Fixture| refusals(&mut context(scene), &scene.view(), NOW - SECOND);
+        let found =
+            |scene: &Fixture| refusals(&mut context(scene), &scene.view(), Epoch(1), NOW - SECOND);
         assert_eq!(found(&scene), Refusals::TooFew);
         scene
             .memory
