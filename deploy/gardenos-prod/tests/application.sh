@@ -128,7 +128,8 @@ people_use() {
         # Realtime misses changes until it reconnects, and its backoff grows up to threefold per attempt.
         report_pause "listen ($name) stalled" "$(gap "$name" listen)" "$(gap "$name" write | awk '{print 4 * $1 + 3}')"
         # No change may be missed outside that interval.
-        at_most "intervals with missed changes ($name)" "$(field "$name" times_unheard)" 1
+        (at_most "intervals with missed changes ($name)" "$(field "$name" times_unheard)" 1) ||
+            { compose logs --no-color --timestamps --tail=200 realtime haproxy; exit 1; }
     done
 }
 
