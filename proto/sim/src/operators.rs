@@ -228,7 +228,8 @@ impl World {
                 && node.agent.as_ref().is_some_and(|a| {
                     let rule = a.m.last_rule.as_ref();
                     let stuck = matches!(rule, "diverged" | "left-alone")
-                        || later && matches!(rule, "following" | "wait-recopy");
+                        || later && matches!(rule, "following" | "wait-recopy")
+                        || later && node.pg.closed && self.is_ahead_of_reverted_primary(n);
                     let asked = a.o.requests.reinitialize.as_ref();
                     stuck && asked.is_none_or(|request| a.m.requests.is_copy_done(request.id))
                 });

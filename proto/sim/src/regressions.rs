@@ -3,8 +3,8 @@
 
 use super::clock::MS;
 use super::faults::{Fault, Kind};
-use super::run::presets::DEFAULTS;
-use super::run::{Plan, Shape};
+use super::run::presets::{DEFAULTS, SPILO};
+use super::run::{Conditions, Plan, Shape};
 
 const TUNED: Shape = Shape {
     preset: None,
@@ -30,11 +30,35 @@ type Listed = (Kind, u64, u64, usize, usize, u32, bool);
 /// A description, the seed, the cluster, and the faults that exposed the bug.
 type Row = (&'static str, u64, Shape, &'static [Listed]);
 
+struct Conditioned {
+    archive: bool,
+    conditions: Conditions,
+    row: Row,
+}
+
+const UNATTENDED: Conditions = Conditions {
+    checkpoint: 0,
+    distant: None,
+    unattended: true,
+    stranded: false,
+    fencing: 0,
+    saturated: false,
+    etcd_later: 0,
+    impatient: false,
+    rejecting: false,
+};
+
 /// Each regression plan with its description.
 pub fn plans() -> Vec<(&'static str, Plan)> {
     let born = BIRTHS.iter().map(|row| plan(row, true));
     let stood = CLUSTERS.iter().map(|row| plan(row, false));
-    born.chain(stood).collect()
+    let conditioned = CONDITIONED.iter().map(|listed| {
+        let (what, mut plan) = plan(&listed.row, false);
+        plan.archive = listed.archive;
+        plan.conditions = listed.conditions;
+        (what, plan)
+    });
+    born.chain(stood).chain(conditioned).collect()
 }
 
 fn plan((what, seed, shape, faults): &Row, birth: bool) -> (&'static str, Plan) {
@@ -393,4 +417,57 @@ const CLUSTERS: &[Row] = &[
         (Kind::EtcdFull, 15_888_404_644, 55_407, 1, 0, 3_827_432_267, true),
         (Kind::Pause, 303_125_218, 49_439, 1, 1, 3_672_579_867, false),
     ]),
+];
+
+/// Faults that need an archive or lasting conditions.
+#[rustfmt::skip]
+const CONDITIONED: &[Conditioned] = &[
+    Conditioned { archive: false, conditions: UNATTENDED, row: ("a primary that is reverted to the end of an earlier timeline does not continue it", 1_798_888_008_157_854, Shape { preset: Some(&DEFAULTS), nodes: 1, sync: "off", strict: false, profile: "", rewind: false, wipe: false, quiet: true, ..TUNED }, &[
+        (Kind::DiskLost, 46_272_133, 3_501, 0, 0, 847_394_467, false),
+        (Kind::OlderData, 0, 21_900, 0, 0, 2_982_705_392, false),
+        (Kind::PowerLoss, 22_527_000_000, 21_000, 0, 0, 2_982_705_392, true),
+    ]) },
+    Conditioned { archive: false, conditions: Conditions { impatient: true, rejecting: true, ..UNATTENDED }, row: ("an isolated leader does not pass its health check again when its successor responds", 1_798_888_008_174_323, Shape { preset: Some(&DEFAULTS), sync: "on", strict: false, profile: "", rewind: false, wipe: false, quiet: true, ..TUNED }, &[
+        (Kind::Isolate, 85_505_187, 1_674, 2, 1, 2_553_045_366, true),
+    ]) },
+    Conditioned { archive: true, conditions: Conditions { rejecting: true, ..UNATTENDED }, row: ("confirmed commits stay protected when synchronous mode is turned off and on again", 1_798_888_008_025_516, Shape { nodes: 2, sync: "on", strict: false, profile: "safe", rewind: false, quiet: true, ..TUNED }, &[
+        (Kind::AddressReused, 8_573_992_298, 37_384, 1, 0, 1_090_505_435, true),
+        (Kind::AddressReused, 21_072_855_363, 53_029, 0, 0, 77_424_672, true),
+        (Kind::SyncMode, 20_988_855_363, 4_661, 1, 0, 4_049_721_745, false),
+    ]) },
+    Conditioned { archive: false, conditions: Conditions { impatient: true, ..UNATTENDED }, row: ("confirmed commits stay protected when quorum mode is turned off and on again", 1_798_888_008_047_182, Shape { preset: Some(&DEFAULTS), strict: false, profile: "", rewind: false, wipe: false, quiet: true, ..TUNED }, &[
+        (Kind::CutAfterWrite, 22_042_322_256, 50_356, 1, 2, 3_404_333_674, true),
+        (Kind::CutAfterWrite, 1_624_321_756, 67_259, 1, 2, 1_097_097_579, true),
+        (Kind::Shutdown, 2_712_321_756, 23_206, 0, 0, 2_146_145_221, false),
+        (Kind::SyncMode, 19_014_373_581, 23_457, 1, 1, 2_571_313_156, true),
+    ]) },
+    Conditioned { archive: false, conditions: UNATTENDED, row: ("commits are protected when synchronous mode is turned on while the leader stops", 1_798_888_008_100_959, Shape { sync: "off", strict: false, count: 2, quorum_failover: false, profile: "fast", quiet: true, ..TUNED }, &[
+        (Kind::AddressReused, 25_825_322_312, 46_715, 0, 1, 3_576_846_673, false),
+        (Kind::DiskLost, 14_748_738_275, 58_612, 1, 1, 3_425_835_731, false),
+        (Kind::Shutdown, 60_000_000_000, 61_453, 2, 1, 882_873_306, true),
+        (Kind::SyncMode, 60_000_000_000, 59_940, 0, 0, 634_075_265, true),
+    ]) },
+    Conditioned { archive: true, conditions: UNATTENDED, row: ("each refused promotion delays the next one", 1_798_888_008_173_648, Shape { preset: Some(&DEFAULTS), nodes: 1, sync: "off", strict: false, profile: "", rewind: false, wipe: false, quiet: true, ..TUNED }, &[
+        (Kind::EtcdDown, 28_200_988_293, 40_252, 0, 0, 3_821_352_543, false),
+        (Kind::PromotionRefused, 14_704_619_203, 4_236, 0, 0, 4_238_100_866, true),
+        (Kind::PromotionRefused, 56_633_439_652, 30_335, 0, 0, 4_154_879_808, false),
+        (Kind::PromotionRefused, 16_993_619_203, 57_817, 0, 0, 4_102_028_410, true),
+        (Kind::PromotionRefused, 15_870_619_203, 24_385, 0, 0, 255_026_794, false),
+    ]) },
+    Conditioned { archive: true, conditions: Conditions { distant: Some((1, 40 * MS)), impatient: true, ..UNATTENDED }, row: ("a synchronous standby brings back the commits that a reverted leader has lost", 1_798_888_008_037_584, Shape { preset: Some(&DEFAULTS), nodes: 2, profile: "", rewind: false, wipe: false, quiet: true, ..TUNED }, &[
+        (Kind::Isolate, 59_844_271_641, 47_041, 1, 1, 3_085_845_171, false),
+        (Kind::Isolate, 31_051_662_328, 27_257, 0, 0, 913_657_494, false),
+        (Kind::OlderDisk, 0, 28_294, 1, 0, 2_020_033_719, false),
+        (Kind::Pause, 1_000_000_000, 36_294, 0, 0, 2_020_033_719, false),
+        (Kind::PowerLoss, 27_728_000_000, 20_000, 0, 0, 2_020_033_719, true),
+    ]) },
+    Conditioned { archive: true, conditions: Conditions { checkpoint: 5_000 * MS, fencing: 5_000 * MS, rejecting: true, ..UNATTENDED }, row: ("a standby that cannot open and is ahead of a reverted primary needs an operator, which is not guaranteed", 1_798_888_008_184_388, Shape { preset: Some(&SPILO), nodes: 2, sync: "on", strict: false, profile: "", wipe: false, quiet: true, ..TUNED }, &[
+        (Kind::BulkLoad, 55_629_743, 385, 0, 0, 2_863_969_066, true),
+        (Kind::Batch, 2_373_947_295, 1_684, 1, 1, 1_658_216_379, true),
+        (Kind::ReplayLag, 0, 15_000, 0, 1, 2_463_318_214, false),
+        (Kind::OlderDisk, 0, 3_339, 1, 1, 3_836_407_500, false),
+        (Kind::Pause, 1_000_000_000, 11_339, 0, 1, 3_836_407_500, false),
+        (Kind::Restart, 6_339_000_000, 1, 1, 1, 3_836_407_500, false),
+        (Kind::PowerLoss, 4_122_000_000, 5_000, 0, 1, 3_836_407_500, true),
+    ]) },
 ];

@@ -318,6 +318,7 @@ impl World {
         // `/history` cannot show that a number was skipped because of a promotion by hand.
         if lost.is_some()
             && !self.checks.hand_made.contains(&disk.branch)
+            && !lost.is_some_and(|last| self.brings_back_reverted_commits(n, last))
             && self.checks.harm.diverged.contains(&(n, disk.branch))
         {
             self.fail("diverged leader: a member that has reported its divergence is promoted");

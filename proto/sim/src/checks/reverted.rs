@@ -109,6 +109,31 @@ impl World {
             && self.has_standby_ahead(n)
     }
 
+    /// Whether `n` is a synchronous standby with commits that `leader` has lost with its disk. Its promotion may cost
+    /// commits that did not wait for it; S3 checks the others.
+    pub(super) fn brings_back_reverted_commits(&self, n: usize, leader: usize) -> bool {
+        let is_only_ours = |index: &usize| {
+            let place = (self.commits[*index].branch, self.commits[*index].lsn);
+            self.node_holds(n, place) && !self.node_holds(leader, place)
+        };
+        self.config.is_synchronous()
+            && self.was_reverted(leader)
+            && !self.checks.reverted.accepted
+            && self.checks.reverted.dropped.iter().any(is_only_ours)
+    }
+
+    /// Whether this standby has WAL that the primary has lost with its disk, on the timeline that the primary continues.
+    /// Only an operator can repair it (`docs/explanation/guarantees.md`).
+    pub fn is_ahead_of_reverted_primary(&self, n: usize) -> bool {
+        let disk = &self.nodes[n].disk;
+        let timeline = |m: usize| self.branches[self.nodes[m].disk.branch].tli;
+        self.primary().is_some_and(|primary| {
+            self.was_reverted(primary)
+                && timeline(primary) == timeline(n)
+                && !self.node_holds(primary, (disk.branch, disk.flush))
+        })
+    }
+
     /// Whether a disk has gone back, and this member lacks WAL that a leader has published.
     pub fn may_lack_reverted_wal(&self, n: usize) -> bool {
         let Reverted {

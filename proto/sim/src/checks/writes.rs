@@ -208,8 +208,27 @@ impl World {
             && !self.is_unknown_to_the_leader(n)
             && !self.waits_a_week(n)
             && !self.may_lack_reverted_wal(n)
+            && !self.lacks_commits_without_sync_key(n)
             && !(0..self.nodes.len()).any(ahead)
             && has_everything
+    }
+
+    /// Whether synchronous mode was turned on, no leader has written `/sync` since, and the member lacks commits that
+    /// `/status` protects (S3).
+    fn lacks_commits_without_sync_key(&self, n: usize) -> bool {
+        if !self.config.is_synchronous() || self.sync_key().is_active() {
+            return false;
+        }
+        let entry = self.store.get("status");
+        let confirmed = entry.and_then(|entry| self.reader.read("status", entry).status.confirmed);
+        let Some(confirmed) = confirmed else {
+            return false;
+        };
+        self.commits.iter().any(|commit| {
+            self.branches[commit.branch].tli == confirmed.timeline.0
+                && commit.lsn <= confirmed.lsn.0
+                && !self.node_holds(n, (commit.branch, commit.lsn))
+        })
     }
 
     /// Whether the member runs version 0.1.0, and a fault came before the leader could end its quiet record

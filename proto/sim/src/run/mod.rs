@@ -248,12 +248,9 @@ fn needs_an_operator(plan: &Plan) -> bool {
 /// The time that this plan may need to get a primary, in addition to that of a normal failover.
 fn more_patience(world: &World, plan: &Plan) -> T {
     let ttl = nanos(world.config.timing.ttl());
-    // Extra time for the backoff after a refused promotion, for the bootstrap, and for the wait before an election.
-    let refused = if plan.has(Kind::PromotionRefused) {
-        ttl
-    } else {
-        0
-    };
+    // Extra time for the backoff after each refused promotion, for the bootstrap, and for the wait before an election.
+    let kinds = plan.faults.iter().map(|fault| fault.kind);
+    let refused = kinds.filter(|kind| *kind == Kind::PromotionRefused).count() as u64 * ttl;
     let failing = if plan.has(Kind::JobFails) {
         10 * SEC
     } else {

@@ -39,15 +39,17 @@ pub const STANDBY_CLUSTER: Preset = Preset {
     ..USUAL
 };
 
+pub const SPILO: Preset = Preset {
+    name: "like Spilo",
+    dynamic: r#"{"maximum_lag_on_failover": 33554432}"#,
+    ..USUAL
+};
+
 pub const FILES: &[Preset] = &[
     STANDBY_CLUSTER,
     USUAL,
     SHORT_START,
-    Preset {
-        name: "like Spilo",
-        dynamic: r#"{"maximum_lag_on_failover": 33554432}"#,
-        ..USUAL
-    },
+    SPILO,
     Preset {
         name: "like Pigsty",
         dynamic: r#"{"primary_start_timeout": 10, "primary_stop_timeout": 30, "failsafe_mode": true}"#,

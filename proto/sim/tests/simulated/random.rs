@@ -218,10 +218,12 @@ fn every_listed_defect_is_still_open() {
 #[test]
 fn plans_that_failed_once_pass() {
     let mut nursery = Nursery::default();
+    let mut failures = Vec::new();
     for (what, plan) in sim::regressions::plans() {
         let outcome = run(&plan, &mut nursery, false);
-        assert_eq!(outcome.failed, None, "{what}");
+        failures.extend(outcome.failed.map(|why| format!("{what}: {why}")));
     }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 /// Runs `runs` schedules from seed `from` on, unless the environment says otherwise, and fails if one of them does.
