@@ -11,6 +11,7 @@
 //! [`proto::procedure::next`] chooses the work, and this module carries it out.
 
 mod agents;
+mod clients;
 mod course;
 mod plan;
 mod restore;

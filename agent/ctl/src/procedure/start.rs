@@ -1,5 +1,6 @@
 //! The stages `Start` and `Undo`: unpark the leader, let the clients continue, and bring the standbys back.
 
+use super::clients::Clients;
 use super::run::{Run, keys, primary};
 use crate::access::cluster::Cluster;
 use crate::error::CtlResult;
@@ -8,8 +9,8 @@ use futures_util::future::join_all;
 use proto::config::Tags;
 use proto::core::judge::failsafe;
 use proto::ids::MemberName;
-use proto::procedure::{Event, Stage, Step, commit};
-use std::time::Duration;
+use proto::procedure::{Event, Report, Stage, Step, commit};
+use std::time::{Duration, Instant};
 
 /// How long the old leader may try alone after a failure. `pg_upgrade` has added to its WAL, so it would need a rewind
 /// if a standby took over.
@@ -23,6 +24,16 @@ fn follows(cluster: &Cluster, name: &MemberName) -> Option<()> {
     let streams = record.replication_state.as_deref() == Some("streaming")
         || Tags(record.tags.clone()).nostream();
     (record.is_running() && (streams || cluster.leader() == Some(name))).then_some(())
+}
+
+fn report(stopped_at: Option<Instant>, event: &str) {
+    match stopped_at {
+        Some(at) => say!(
+            "{event}, {:.1} s after the stop.",
+            at.elapsed().as_secs_f64()
+        ),
+        None => say!("{event}."),
+    }
 }
 
 impl Run<'_> {
@@ -87,11 +98,26 @@ impl Run<'_> {
             say!("{chosen} waits for `gardenctl failover --candidate {chosen}`. {why}.");
         }
         let leader = self.until(&chosen, "lead", self.timeout(), primary).await?;
+        let stopped_at = self.stopped_at;
+        let announce = |name: &MemberName| report(stopped_at, &format!("{name} accepts clients"));
+        let review = Clients::of(self)
+            .resume_during(self.add_standbys(&leader), announce)
+            .await?;
+        let review = match review {
+            Some(review) => review,
+            None => self.agents.ask(&leader, Step::Review).await?,
+        };
+        review.notes.iter().for_each(|note| say!("{note}"));
+        self.record(Event::Started).await
+    }
+
+    /// Brings the standbys back one by one. Returns the leader's review of the data, if that has ended meanwhile.
+    async fn add_standbys(&mut self, leader: &MemberName) -> CtlResult<Option<Report>> {
         let mut standbys: Vec<_> = self
             .agents
             .urls
             .keys()
-            .filter(|name| **name != leader)
+            .filter(|name| *name != leader)
             .cloned()
             .collect();
         // One clone alone ends sooner, and commits may be waiting for it. After `--back`, a reserve needs none.
@@ -100,43 +126,29 @@ impl Run<'_> {
         for standby in &standbys {
             let analyze = async {
                 if review.is_none() {
-                    review = Some(self.agents.ask(&leader, Step::Review).await);
+                    review = Some(self.agents.ask(leader, Step::Review).await);
                 }
                 std::future::pending().await
             };
-            let resume = async {
-                match Some(standby) == standbys.first() {
-                    true => self.resume_clients(&leader).await,
-                    false => Ok(()),
-                }
-            };
-            // Neither a pooler that is down nor a failed clone may keep the other standbys away.
-            let (joined, resumed) = tokio::select! {
-                results = async { tokio::join!(self.add_standby(standby), resume) } => results,
+            let joined = tokio::select! {
+                joined = self.add_standby(standby) => joined,
                 never = analyze => never,
             };
-            outcome = outcome.and(joined).and(resumed);
+            // A failed clone must not keep the other standbys away.
+            outcome = outcome.and(joined);
             self.refresh().await?;
             if !self.cluster.view.sync.standbys.is_empty() {
                 self.restore_strict().await?;
             }
         }
         outcome?;
-        if standbys.is_empty() {
-            self.resume_clients(&leader).await?;
-        }
         self.restore_strict().await?;
-        let review = match review {
-            Some(review) => review,
-            None => self.agents.ask(&leader, Step::Review).await,
-        };
-        review?.notes.iter().for_each(|note| say!("{note}"));
-        self.record(Event::Started).await
+        review.transpose()
     }
 
     async fn add_standby(&self, name: &MemberName) -> CtlResult<()> {
         self.join([name].into_iter()).await?;
-        self.report(&format!("{name} streams"));
+        report(self.stopped_at, &format!("{name} streams"));
         let is_covered = |now: &Cluster| {
             let is_able = crate::access::cluster::can_be_synchronous(now.member(name.as_str())?.1);
             (!now.config.is_synchronous() || !is_able || !now.view.sync.standbys.is_empty())
@@ -162,18 +174,8 @@ impl Run<'_> {
 
     async fn resume_clients(&self, leader: &MemberName) -> CtlResult<()> {
         self.poolers().resume(self.agents.session).await?;
-        self.report(&format!("{leader} accepts clients"));
+        report(self.stopped_at, &format!("{leader} accepts clients"));
         Ok(())
-    }
-
-    fn report(&self, event: &str) {
-        match self.stopped_at {
-            Some(at) => say!(
-                "{event}, {:.1} s after the stop.",
-                at.elapsed().as_secs_f64()
-            ),
-            None => say!("{event}."),
-        }
     }
 
     /// Carries out the stage `Undo`. The clients continue even if a member is missing.

@@ -1,5 +1,6 @@
 //! `gardenctl upgrade` and `gardenctl restore`. The upgrades need PostgreSQL 18.
 
+mod clients;
 mod copies;
 mod files;
 mod interruptions;
