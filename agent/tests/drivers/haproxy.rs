@@ -221,6 +221,27 @@ fn the_shipped_check_that_closes_sessions_has_a_second_to_connect() {
     }
 }
 
+/// Linux applies `TCP_USER_TIMEOUT` also to a live peer that does not read: a server that waits for a lock, or a dump
+/// behind a slow pipe.
+#[test]
+fn no_shipped_file_takes_a_peer_that_does_not_read_for_a_dead_one() {
+    let files = [
+        include_str!("../../../deploy/haproxy/haproxy.cfg"),
+        include_str!("../../../deploy/ansible/roles/garden_agent/templates/haproxy.cfg.j2"),
+        include_str!("../../../deploy/gardenos-prod/haproxy/haproxy-prod.cfg"),
+        include_str!("../../../deploy/gardenos-prod/patroni/patroni-common.yml"),
+        include_str!("../../../deploy/gardenos-prod/pgbouncer/pgbouncer.ini"),
+        include_str!("../../../deploy/packaging/patroni.yml"),
+    ];
+    let limits: Vec<&str> = files
+        .into_iter()
+        .flat_map(str::lines)
+        .filter(|line| !line.trim_start().starts_with(['#', ';']))
+        .filter(|line| line.contains("tcp-ut") || line.contains("tcp_user_timeout"))
+        .collect();
+    assert!(limits.is_empty(), "{limits:#?}");
+}
+
 #[tokio::test]
 async fn the_shipped_file_keeps_sessions_through_a_stall_and_follows_the_primary() {
     let (primary, seen) = watch::channel(Some(1));

@@ -124,11 +124,11 @@ postgresql:
     wal_compression: "on"
     # A forgotten slot must not fill the disk.
     max_slot_wal_keep_size: 4GB
-    # A client whose machine vanished is noticed within half a minute.
+    # An idle client whose machine vanished is noticed within half a minute. tcp_user_timeout stays off, because it
+    # would also disconnect a client that reads slowly, such as a dump into a pipe.
     tcp_keepalives_idle: 10
     tcp_keepalives_interval: 5
     tcp_keepalives_count: 3
-    tcp_user_timeout: 25s
     # Log to the container's output. Statements are not logged, because they can contain passwords and user data.
     logging_collector: "off"
     log_line_prefix: "%m [%p] %q%u@%d "
