@@ -233,7 +233,7 @@ pub const KEYS: &[Key] = &[
     key("postgresql.pg_ctl_timeout", Amount, "60", "Seconds that a start or stop of PostgreSQL may take. A shutdown without progress for this long becomes an immediate one."),
     key("postgresql.use_slots", Flag, "true", "Ignored here: it belongs to the dynamic configuration."),
     key("postgresql.use_unix_socket", Flag, "false", "Connect to the local PostgreSQL by Unix socket."),
-    key("postgresql.use_unix_socket_repl", Flag, "false", "Use a Unix socket for local replication connections."),
+    key("postgresql.use_unix_socket_repl", Flag, "false", "Ignored. The agent opens no local replication connection."),
     key("postgresql.database", Text, "postgres", "Database of the agent's own connections.").env("PATRONI_POSTGRESQL_DATABASE"),
     key("postgresql.config_base_name", Text, "postgresql", "Name of postgresql.conf without its extension."),
     key("postgresql.krbsrvname", Text, "", "Kerberos service name."),

@@ -382,8 +382,6 @@ pub struct PostgresConfig {
     pub pg_ctl_timeout: Duration,
     /// Whether local superuser connections use a Unix socket.
     pub use_unix_socket: bool,
-    /// Whether local replication connections use a Unix socket.
-    pub use_unix_socket_repl: bool,
     /// Kerberos service name.
     pub krbsrvname: Option<String>,
 }

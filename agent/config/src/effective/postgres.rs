@@ -83,7 +83,6 @@ pub(super) fn build(
         before_stop: section.text("before_stop")?,
         pg_ctl_timeout: pg_ctl_timeout(section),
         use_unix_socket: section.flag("use_unix_socket"),
-        use_unix_socket_repl: section.flag("use_unix_socket_repl"),
         krbsrvname: section.text("krbsrvname")?,
         port: listen.port,
         listen_hosts,

@@ -52,13 +52,8 @@ pub async fn logins(
 
 /// Checks that the agent could reopen its sessions with the local server.
 async fn local(ctx: &PgContext) -> Vec<Refusal> {
-    let (sql, wal) = tokio::join!(
-        refusal(connect::superuser_to(ctx, None, "Patroni heartbeat")),
-        refusal(connect::replication_local(ctx))
-    );
-    // A local replication connection is needed only to read the timeline of a standby that does not stream.
-    let wal = wal.filter(|_| ctx.config().postgresql.use_unix_socket_repl);
-    told(ctx, [(Role::Superuser, sql), (Role::Replication, wal)])
+    let sql = refusal(connect::superuser_to(ctx, None, "Patroni heartbeat")).await;
+    told(ctx, [(Role::Superuser, sql)])
 }
 
 /// Checks the logins to another member for replication and for `pg_rewind`.
@@ -84,7 +79,7 @@ async fn refusal<T>(login: impl Future<Output = Result<T, ConnectError>>) -> Opt
     Some(Diagnosis { cause, text })
 }
 
-fn told(ctx: &PgContext, attempts: [(Role, Option<Diagnosis>); 2]) -> Vec<Refusal> {
+fn told<const N: usize>(ctx: &PgContext, attempts: [(Role, Option<Diagnosis>); N]) -> Vec<Refusal> {
     let pg = &ctx.config().postgresql;
     let refusal = |(role, found): (Role, Option<Diagnosis>)| {
         let Diagnosis { cause, text } = found?;

@@ -150,21 +150,6 @@ pub async fn replication(
     to_upstream(ctx, upstream, role, SessionKind::Replication, database).await
 }
 
-/// Opens a replication connection to the local server as the replication user.
-pub async fn replication_local(ctx: &PgContext) -> Result<Client, ConnectError> {
-    let config = ctx.config();
-    let pg = &config.postgresql;
-    let addresses = target::local(ctx, pg.use_unix_socket_repl).await;
-    let session = Session {
-        database: &pg.database,
-        application_name: "Patroni heartbeat",
-        credentials: &pg.replication,
-        kind: SessionKind::Replication,
-        kept_password: None,
-    };
-    first_of(&addresses, &session).await
-}
-
 async fn to_upstream(
     ctx: &PgContext,
     upstream: &Upstream,

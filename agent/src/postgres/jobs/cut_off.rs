@@ -8,11 +8,9 @@
 use super::reload;
 use crate::clock;
 use crate::postgres::connect;
-use crate::postgres::connect::walsender;
 use crate::postgres::context::chain;
 use crate::postgres::observe::backlog::{Backlog, STARTUP, Startup};
-use crate::postgres::observe::receiver;
-use crate::postgres::observe::waits;
+use crate::postgres::observe::{receiver, timeline, waits};
 use crate::postgres::pgdata::{self, KeptTime, children};
 use crate::postgres::shared::{POLL, ProcessSet, Shared};
 use garden_client::disk;
@@ -20,7 +18,7 @@ use proto::core::seen::{Led, StoredGrant, Upstream};
 use proto::dcs::{CutOffRecord, RECORD_VERSION};
 use proto::ids::Epoch;
 use proto::time::MonoTime;
-use proto::wal::{Lsn, Timeline};
+use proto::wal::Lsn;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,10 +58,10 @@ pub(crate) async fn give(shared: &Shared, epoch: Epoch) -> Result<CutOffRecord, 
             ));
         }
         cut(shared, &client).await?;
-        let (timeline, lsn) = position(shared, &client).await?;
-        let backlog = replayed(&client)
-            .await?
-            .map_or(0, |replayed| lsn.bytes_ahead_of(replayed));
+        let lsn = end_of_wal(shared, &client).await?;
+        let replayed = replayed(&client).await?.unwrap_or(lsn);
+        let timeline = timeline::of_standby(&shared.ctx, &client, [lsn, replayed]).await?;
+        let backlog = lsn.bytes_ahead_of(replayed);
         if receiver::find(&client).await?.is_some() {
             return Err(String::from(
                 "a WAL receiver started again after the disconnection from the old leader",
@@ -240,42 +238,6 @@ async fn replayed(client: &Client) -> Result<Option<Lsn>, String> {
         .and_then(|row| row.try_get(0))
         .map_err(|err| chain(&err))?;
     Ok(text.and_then(|text| text.parse().ok()))
-}
-
-/// The timeline and the final WAL position: the greater of the received and the replayed position. The timeline comes
-/// from a local replication connection. If that fails, it comes from the control file, which lags until the next
-/// restartpoint.
-async fn position(shared: &Shared, client: &Client) -> Result<(Timeline, Lsn), String> {
-    let lsn = end_of_wal(shared, client).await?;
-    let row = client
-        .query_one(
-            "SELECT GREATEST((SELECT timeline_id FROM pg_catalog.pg_control_checkpoint()), \
-                      (SELECT min_recovery_end_timeline FROM pg_catalog.pg_control_recovery()))",
-            &[],
-        )
-        .await
-        .map_err(|err| chain(&err))?;
-    let control: Option<i32> = row.try_get(0).map_err(|err| chain(&err))?;
-    let asked = match connect::replication_local(&shared.ctx).await {
-        Ok(session) => walsender::identify(&session)
-            .await
-            .map_err(|err| chain(&err)),
-        Err(err) => Err(chain(&err)),
-    };
-    match asked {
-        Ok(identity) => Ok((identity.timeline, lsn.max(identity.lsn))),
-        Err(error) => {
-            tracing::warn!(
-                error,
-                "could not read the timeline over a local replication connection; using the control file"
-            );
-            let timeline = control.and_then(|n| u32::try_from(n).ok()).map(Timeline);
-            Ok((
-                timeline.ok_or("could not determine this standby's timeline")?,
-                lsn,
-            ))
-        }
-    }
 }
 
 /// The end of this standby's WAL. After a restart, replay may be far behind that position, and

@@ -22,4 +22,5 @@ pub(crate) mod refusals;
 pub(crate) mod reloaded;
 pub(crate) mod sampler;
 mod sessions;
+pub(crate) mod timeline;
 pub mod waits;

@@ -22,6 +22,9 @@ pub(crate) enum MonitorError {
     /// This column of the result could not be parsed.
     #[error("the result of the monitoring query has no valid {0}")]
     Answer(&'static str),
+    /// The timeline of a standby is unknown, so its position cannot be compared.
+    #[error("{0}")]
+    Timeline(String),
 }
 
 impl From<tokio_postgres::Error> for MonitorError {
@@ -77,9 +80,6 @@ SELECT recovering, \
  CASE WHEN recovering THEN pg_catalog.pg_is_wal_replay_paused() ELSE false END, \
  CASE WHEN recovering THEN pg_catalog.to_char(pg_catalog.pg_last_xact_replay_timestamp(), \
    'YYYY-MM-DD HH24:MI:SS.USTZH:TZM') END, \
- CASE WHEN recovering AND NOT EXISTS (SELECT FROM receiver WHERE received_tli > 0) THEN \
-   (SELECT GREATEST(c.timeline_id, r.min_recovery_end_timeline) \
-    FROM pg_catalog.pg_control_checkpoint() c, pg_catalog.pg_control_recovery() r) END, \
  (SELECT pg_catalog.row_to_json(receiver)::text FROM receiver), \
  pg_catalog.to_char(pg_catalog.pg_postmaster_start_time(), 'YYYY-MM-DD HH24:MI:SS.USTZH:TZM'), \
  pg_catalog.current_setting('server_version_num')::int4, \
@@ -149,17 +149,18 @@ impl Session {
         &self.client
     }
 
-    /// Runs the monitoring query. The caller fills in `pending_restart`, `commit_wait` and `lower_bound`.
+    /// Runs the monitoring query. The caller fills in `pending_restart`, `commit_wait`, `lower_bound`, and the timeline
+    /// of a standby without a WAL receiver.
     pub(crate) async fn sample(&self) -> Result<(SqlSample, Details), MonitorError> {
         let row = self.client.query_one(&self.sample, &[]).await?;
         let mut sample = read(&row)?;
         sample.server_version = self.version;
         sample.checkpointer = self.checkpointer;
-        let startup = column::<Option<String>>(&row, 17, "startup process")?;
+        let startup = column::<Option<String>>(&row, 16, "startup process")?;
         let details = Details {
             startup: json(startup, "startup process")?,
             wal_file: column(&row, 1, "WAL file")?,
-            loaded: column(&row, 19, "pg_conf_load_time")?,
+            loaded: column(&row, 18, "pg_conf_load_time")?,
         };
         Ok((sample, details))
     }
@@ -244,22 +245,17 @@ fn read(row: &Row) -> Result<SqlSample, MonitorError> {
             t.parse().map_err(|_| MonitorError::Answer(name))
         })
     };
-    let receiver: Option<ReceiverRow> = json(text(8, "receiver")?, "receiver")?;
+    let receiver: Option<ReceiverRow> = json(text(7, "receiver")?, "receiver")?;
     let on_primary =
         text(1, "timeline")?.and_then(|file| u32::from_str_radix(file.get(..8)?, 16).ok());
-    let on_standby = column::<Option<i32>>(row, 7, "control timeline")?;
     let received = receiver.as_ref().and_then(ReceiverRow::timeline);
-    let controlled = on_standby.and_then(|tli| u32::try_from(tli).ok());
     let written = receiver.as_ref().map_or(Lsn::NONE, ReceiverRow::received);
-    let senders: Option<Vec<SenderRow>> = json(text(14, "wal senders")?, "wal senders")?;
-    let slots: Option<Vec<SlotJson>> = json(text(15, "slots")?, "slots")?;
-    let connecting = column::<Option<f64>>(row, 16, "connecting")?;
+    let senders: Option<Vec<SenderRow>> = json(text(13, "wal senders")?, "wal senders")?;
+    let slots: Option<Vec<SlotJson>> = json(text(14, "slots")?, "slots")?;
+    let connecting = column::<Option<f64>>(row, 15, "connecting")?;
     Ok(SqlSample {
         in_recovery: column(row, 0, "pg_is_in_recovery")?,
-        timeline: on_primary
-            .map(Timeline)
-            .or(received)
-            .or(controlled.map(Timeline)),
+        timeline: on_primary.map(Timeline).or(received),
         flush_lsn: lsn(2, "flush_lsn")?,
         receive_lsn: lsn(3, "receive_lsn")?.max(written),
         replay_lsn: lsn(4, "replay_lsn")?,
@@ -272,13 +268,13 @@ fn read(row: &Row) -> Result<SqlSample, MonitorError> {
         replayed_timestamp: text(6, "replayed_timestamp")?.map(|t| trim_fraction(&t)),
         receiver: receiver.map(Receiver::from),
         connecting: connecting.and_then(|secs| Duration::try_from_secs_f64(secs).ok()),
-        postmaster_start_time: text(9, "start time")?
+        postmaster_start_time: text(8, "start time")?
             .map(|t| trim_fraction(&t))
             .unwrap_or_default(),
-        server_version: u32::try_from(column::<i32>(row, 10, "server_version")?).unwrap_or(0),
-        has_restore_command: column(row, 11, "restore_command")?,
-        synchronous_standby_names: column(row, 12, "synchronous_standby_names")?,
-        synchronous_commit: column(row, 13, "synchronous_commit")?,
+        server_version: u32::try_from(column::<i32>(row, 9, "server_version")?).unwrap_or(0),
+        has_restore_command: column(row, 10, "restore_command")?,
+        synchronous_standby_names: column(row, 11, "synchronous_standby_names")?,
+        synchronous_commit: column(row, 12, "synchronous_commit")?,
         wal_senders: senders
             .unwrap_or_default()
             .into_iter()
@@ -290,7 +286,7 @@ fn read(row: &Row) -> Result<SqlSample, MonitorError> {
             .map(SlotRow::from)
             .collect(),
         pending_restart: BTreeMap::new(),
-        target_timeline: text(18, "recovery target")?
+        target_timeline: text(17, "recovery target")?
             .and_then(|t| t.parse().ok())
             .map(Timeline),
     })

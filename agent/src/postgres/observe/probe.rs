@@ -11,9 +11,9 @@ use super::monitor::{self, MonitorError};
 use super::pending::PendingRestart;
 use super::refusals::Refusals;
 use super::reloaded::{Emptied, Evidence};
+use super::timeline;
 use crate::clock;
 use crate::postgres::connect;
-use crate::postgres::connect::walsender;
 use crate::postgres::context::PgContext;
 use crate::postgres::context::monitor_connection::Loaded;
 use crate::postgres::pgdata::{self, DurableState, FoundState, KeptTime};
@@ -382,7 +382,7 @@ impl ProbeState {
             && self
                 .backlog
                 .remains(ctx, sample.receive_lsn, sample.replay_lsn, details.startup);
-        self.settle_timeline(ctx, &mut sample).await;
+        self.settle_timeline(ctx, session, &mut sample).await?;
         self.confirm_sync_names(ctx, &mut sample).await?;
         self.prove_commit_wait(ctx, session, postmaster, &mut sample)
             .await?;
@@ -396,32 +396,27 @@ impl ProbeState {
         Ok(sample)
     }
 
-    /// Corrects the timeline of a standby without a WAL receiver. The query takes it from the control file, which lags
-    /// until the next restartpoint. If a newer history file exists, a replication connection reports the replay
-    /// timeline. The timeline never decreases while the server runs.
-    async fn settle_timeline(&self, ctx: &PgContext, sample: &mut SqlSample) {
-        let same_server = |last: &&SqlSample| {
-            last.in_recovery && last.postmaster_start_time == sample.postmaster_start_time
-        };
+    /// Fills in the timeline of a standby without a WAL receiver. The timeline never decreases while the server runs.
+    async fn settle_timeline(
+        &self,
+        ctx: &PgContext,
+        session: &monitor::Session,
+        sample: &mut SqlSample,
+    ) -> Result<(), MonitorError> {
         if !sample.in_recovery {
-            return;
+            return Ok(());
         }
-        if let Some(last) = self.last.as_ref().filter(same_server) {
-            sample.timeline = sample.timeline.max(last.timeline);
+        let last = self.last.as_ref().filter(|last| {
+            last.in_recovery && last.postmaster_start_time == sample.postmaster_start_time
+        });
+        let ends = [sample.receive_lsn, sample.replay_lsn];
+        let has_moved = last.is_none_or(|last| [last.receive_lsn, last.replay_lsn] != ends);
+        if sample.timeline.is_none() && has_moved {
+            let found = timeline::of_standby(ctx, session.client(), ends).await;
+            sample.timeline = Some(found.map_err(MonitorError::Timeline)?);
         }
-        let received = sample.receiver.as_ref().and_then(|r| r.timeline);
-        let newest = self.history.as_ref().and_then(|h| h.found.as_ref());
-        let newer = newest.is_some_and(|(history, _)| Some(history.timeline) > sample.timeline);
-        if received.is_some() || !newer {
-            return;
-        }
-        match connect::replication_local(ctx).await {
-            Ok(client) => match walsender::identify(&client).await {
-                Ok(identity) => sample.timeline = sample.timeline.max(Some(identity.timeline)),
-                Err(err) => tracing::debug!(error = %err, "could not read the replay timeline"),
-            },
-            Err(err) => tracing::debug!(error = %err, "could not read the replay timeline"),
-        }
+        sample.timeline = sample.timeline.max(last.and_then(|last| last.timeline));
+        Ok(())
     }
 
     /// Accepts a changed `synchronous_standby_names` only when a new session sees it too. The monitoring session shows
@@ -506,7 +501,8 @@ fn verdict(err: &MonitorError) -> Sql {
             | ConnectError::Other(_)
             | ConnectError::NoAddress(_),
         )
-        | MonitorError::Answer(_) => Sql::Silent,
+        | MonitorError::Answer(_)
+        | MonitorError::Timeline(_) => Sql::Silent,
     }
 }
 

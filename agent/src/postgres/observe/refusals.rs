@@ -56,7 +56,7 @@ impl Refusals {
             // PostgreSQL is starting. That may take hours, but its completion must be noticed quickly.
             self.postpone(now, 10, LONGEST_REST / 4);
         }
-        if matches!(err, MonitorError::Answer(_))
+        if matches!(err, MonitorError::Answer(_) | MonitorError::Timeline(_))
             && self.told.problem(&err.to_string(), now, FIRST_PAUSE)
         {
             tracing::warn!("the state of PostgreSQL is unknown: {err}");

@@ -26,8 +26,16 @@ pub fn newest(data_dir: &Path) -> Option<(TimelineHistory, String)> {
 
 /// The history of one timeline; `None` if its file is missing, unreadable or malformed.
 pub(crate) fn of(data_dir: &Path, timeline: Timeline) -> Option<TimelineHistory> {
-    let text = read_small(&file(data_dir, timeline)).ok()??;
-    TimelineHistory::parse(timeline, &String::from_utf8_lossy(&text)).ok()
+    read(data_dir, timeline).ok()
+}
+
+/// Like [`of`], with an error that names the file.
+pub(crate) fn read(data_dir: &Path, timeline: Timeline) -> io::Result<TimelineHistory> {
+    let parse = || {
+        let text = read_small(&file(data_dir, timeline))?.ok_or(io::ErrorKind::NotFound)?;
+        TimelineHistory::parse(timeline, &String::from_utf8_lossy(&text)).map_err(io::Error::other)
+    };
+    parse().map_err(|err| io::Error::new(err.kind(), format!("{}: {err}", name(timeline))))
 }
 
 /// Replaces a history file.
@@ -161,7 +169,7 @@ fn file(data_dir: &Path, timeline: Timeline) -> PathBuf {
 }
 
 /// All timelines that have a history file.
-fn timelines(data_dir: &Path) -> io::Result<Vec<Timeline>> {
+pub(crate) fn timelines(data_dir: &Path) -> io::Result<Vec<Timeline>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(data_dir.join("pg_wal"))? {
         found.extend(timeline_of(&entry?.file_name().to_string_lossy()));

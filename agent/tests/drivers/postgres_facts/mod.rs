@@ -168,26 +168,20 @@ async fn check_senders(primary: &Node, state: &mut ProbeState) {
 
 async fn check_walsender(primary: &Node, standby: &Node, upstream: &Upstream) {
     let control = controldata::read(&primary.ctx).await.expect("control data");
-    for client in [
-        connect::replication_local(&primary.ctx)
-            .await
-            .expect("local"),
-        connect::replication(&standby.ctx, upstream, Role::Replication)
-            .await
-            .expect("remote"),
-    ] {
-        let answer = client
-            .simple_query("IDENTIFY_SYSTEM")
-            .await
-            .expect("walsender");
-        let found = answer.iter().any(|message| match message {
-            tokio_postgres::SimpleQueryMessage::Row(row) => {
-                row.get(0) == Some(control.system_id.to_string().as_str())
-            }
-            _ => false,
-        });
-        assert!(found, "{answer:?}");
-    }
+    let client = connect::replication(&standby.ctx, upstream, Role::Replication)
+        .await
+        .expect("remote");
+    let answer = client
+        .simple_query("IDENTIFY_SYSTEM")
+        .await
+        .expect("walsender");
+    let found = answer.iter().any(|message| match message {
+        tokio_postgres::SimpleQueryMessage::Row(row) => {
+            row.get(0) == Some(control.system_id.to_string().as_str())
+        }
+        _ => false,
+    });
+    assert!(found, "{answer:?}");
     let client = connect::remote(&standby.ctx, upstream, Role::Rewind)
         .await
         .expect("remote");
