@@ -43,10 +43,8 @@ pub use proto::fence::{Armed, Basis};
 use clap::Parser;
 use proto::time::human;
 use std::ffi::OsString;
-use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::MetadataExt;
-use std::os::unix::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -110,6 +108,9 @@ pub struct Args {
     /// Data directory of the PostgreSQL to guard.
     #[arg(long)]
     pub data_dir: PathBuf,
+    /// Name of the abstract socket on which the guardian listens, instead of one that is derived from the directory.
+    #[arg(long)]
+    pub socket: Option<String>,
     /// File for the guardian's own messages instead of the standard error stream.
     #[arg(long)]
     pub log: Option<PathBuf>,
@@ -131,6 +132,9 @@ impl Args {
             self.data_dir.clone().into(),
         ];
         words.extend(["--fence-ms".into(), self.fence_ms.to_string().into()]);
+        if let Some(socket) = &self.socket {
+            words.extend(["--socket".into(), socket.into()]);
+        }
         if self.namespace {
             words.push("--namespace".into());
         }
@@ -203,14 +207,9 @@ pub fn canonical(data_dir: &Path) -> PathBuf {
     absolute
 }
 
-/// The abstract Unix socket on which the guardian (PostgreSQL's parent process) of this data
-/// directory listens. The socket also acts as a lock: only the process that has bound it may run
-/// this PostgreSQL. Containers may share a network namespace and use the same path for different
-/// directories, so the name includes the device of the data directory's nearest existing ancestor.
-///
-/// # Errors
-/// Never in practice: the name is short enough.
-pub fn socket_address(data_dir: &Path) -> std::io::Result<SocketAddr> {
+/// The usual name of the abstract Unix socket on which the guardian of this canonical path listens. Two volumes can
+/// have the same path and device, so the name does not prove which directory a guardian serves.
+pub fn socket_name(data_dir: &Path) -> String {
     let uid = nix::unistd::geteuid();
     let mut above = data_dir.ancestors().skip(1);
     let device = above.find_map(|directory| directory.metadata().ok());
@@ -218,7 +217,7 @@ pub fn socket_address(data_dir: &Path) -> std::io::Result<SocketAddr> {
     let mut hash = Fnv::default();
     hash.write(data_dir.as_os_str().as_bytes());
     hash.write(&device.to_ne_bytes());
-    SocketAddr::from_abstract_name(format!("garden-guardian-{uid}-{:016x}", hash.0))
+    format!("garden-guardian-{uid}-{:016x}", hash.0)
 }
 
 /// The FNV-1a hash for the socket name. It is the same in every build, so that an upgraded agent
@@ -252,6 +251,7 @@ mod tests {
     fn arguments_survive_a_round_trip_through_the_command_line() {
         let args = Args {
             data_dir: "/var/lib/x y".into(),
+            socket: Some("name".into()),
             log: Some("/log".into()),
             fence_ms: 300,
             namespace: true,
@@ -267,10 +267,10 @@ mod tests {
         let scratch = tempfile::tempdir().expect("a directory");
         let base = scratch.path();
         let data_dir = base.join("15/main");
-        let name = || socket_address(&data_dir).unwrap();
+        let name = || socket_name(&data_dir);
         let before = name();
         std::fs::create_dir_all(&data_dir).unwrap();
-        assert_eq!(name().as_abstract_name(), before.as_abstract_name());
+        assert_eq!(name(), before);
     }
 
     #[test]
@@ -283,14 +283,8 @@ mod tests {
         assert_eq!(canonical(&base.join("link")), real);
         assert_eq!(canonical(&base.join("link/data")), real.join("data"));
         assert_eq!(canonical(&base.join("real/./data")), real.join("data"));
-        let name = |path: &str| socket_address(Path::new(path)).unwrap();
-        assert_eq!(
-            name("/x/a").as_abstract_name(),
-            name("/x/a").as_abstract_name()
-        );
-        assert_ne!(
-            name("/x/a").as_abstract_name(),
-            name("/x/b").as_abstract_name()
-        );
+        let name = |path: &str| socket_name(Path::new(path));
+        assert_eq!(name("/x/a"), name("/x/a"));
+        assert_ne!(name("/x/a"), name("/x/b"));
     }
 }

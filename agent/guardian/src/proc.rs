@@ -11,11 +11,12 @@ use nix::fcntl::{OFlag, open};
 use nix::libc;
 use nix::sys::stat::Mode;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use std::fmt::Display;
 use std::io::Write;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 
 /// Buffer size for a link in `/proc`: Linux's `PATH_MAX`.
-const LINK_MAX: usize = 4096;
+pub const LINK_MAX: usize = 4096;
 
 /// What the kernel appends to a link whose target was removed.
 const DELETED: &[u8] = b" (deleted)";
@@ -93,7 +94,7 @@ fn number<T: std::str::FromStr>(text: &[u8]) -> Option<T> {
 }
 
 /// A short path under `/proc`, built on the stack.
-fn proc_path(pid: i32, name: &str) -> ([u8; 48], usize) {
+fn proc_path(pid: i32, name: impl Display) -> ([u8; 48], usize) {
     let mut path = [0u8; 48];
     let mut rest = path.as_mut_slice();
     // 48 bytes hold `/proc/`, ten digits and every name used here.
@@ -113,13 +114,22 @@ fn open_proc(pid: i32, name: &str) -> Option<OwnedFd> {
 }
 
 /// Reads a link of a process (`cwd`, `exe`) into `buffer`, without the suffix ` (deleted)`.
-fn link<'a>(pid: i32, name: &str, buffer: &'a mut [u8; LINK_MAX]) -> Option<&'a [u8]> {
+fn link(pid: i32, name: impl Display, buffer: &mut [u8; LINK_MAX]) -> Option<&[u8]> {
     let (path, _) = proc_path(pid, name);
     // SAFETY: `path` is NUL-terminated (it is zeroed and longer than what is written), and the kernel
     // writes at most `LINK_MAX` bytes into `buffer`.
     let n = unsafe { libc::readlink(path.as_ptr().cast(), buffer.as_mut_ptr().cast(), LINK_MAX) };
     let text = buffer.get(..usize::try_from(n).ok()?)?;
     Some(text.strip_suffix(DELETED).unwrap_or(text))
+}
+
+/// The current path of a file that this process has open, read into `buffer`.
+pub fn path_of(fd: RawFd, buffer: &mut [u8; LINK_MAX]) -> Option<&[u8]> {
+    link(
+        nix::unistd::getpid().as_raw(),
+        format_args!("fd/{fd}"),
+        buffer,
+    )
 }
 
 /// Whether a process has `data_dir` as its working directory and is a PostgreSQL server program.

@@ -1,8 +1,8 @@
 //! The thread that passes messages from the guardian (the process that kills PostgreSQL when the
 //! lease expires) to the HA loop.
 
-use super::{ANSWER_LIMIT, GuardianEvent, Hello, Shared, words};
-use garden_guardian::{GuardianError, called, fence, proc, socket_address};
+use super::{ANSWER_LIMIT, GuardianEvent, Hello, Shared, search, words};
+use garden_guardian::{GuardianError, called, canonical, fence, proc};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{
     AddressFamily, MsgFlags, SockFlag, SockType, UnixAddr, connect, getsockopt, recv, send, socket,
@@ -320,9 +320,9 @@ impl Link {
             let Some(shared) = self.shared.upgrade() else {
                 return;
             };
-            let data_dir = shared.data_dir.as_os_str().as_bytes();
+            let data_dir = canonical(&shared.data_dir);
             let scope = fence::Scope {
-                data_dir: Some(data_dir),
+                data_dir: Some(data_dir.as_os_str().as_bytes()),
                 ..fence::Scope::default()
             };
             if fence::sweep(&scope, SWEEP_LIMIT).is_some() {
@@ -376,6 +376,7 @@ fn becomes_readable(fd: BorrowedFd<'_>, limit: Duration) -> bool {
 fn meet(shared: &Shared) -> Result<(OwnedFd, Hello), GuardianError> {
     let begin = crate::clock::now();
     let mut started: Option<(MonoTime, JoinHandle<()>)> = None;
+    let mut socket = search::socket_of(&shared.data_dir);
     loop {
         let now = crate::clock::now();
         // A guardian that runs and does not listen yet is only slow. A second one would add to the load.
@@ -387,7 +388,7 @@ fn meet(shared: &Shared) -> Result<(OwnedFd, Hello), GuardianError> {
         } else {
             START_LIMIT
         };
-        let busy = match try_connect(shared) {
+        let busy = match try_connect(shared, &socket) {
             Ok(Some(met)) => return Ok(met),
             Ok(None) => {
                 // No guardian process is listening. Start a guardian, and retry if it does not
@@ -396,7 +397,11 @@ fn meet(shared: &Shared) -> Result<(OwnedFd, Hello), GuardianError> {
                     .as_ref()
                     .is_none_or(|(at, _)| now.since(*at) >= START_LIMIT / 4);
                 if is_due && !is_starting {
-                    started = Some((now, spawn(shared)?));
+                    if started.is_some() {
+                        // The guardian of another container may have taken the name first.
+                        socket = search::socket_of(&shared.data_dir);
+                    }
+                    started = Some((now, spawn(shared, &socket)?));
                 }
                 None
             }
@@ -414,16 +419,10 @@ fn meet(shared: &Shared) -> Result<(OwnedFd, Hello), GuardianError> {
     }
 }
 
-/// One connection attempt; `None` if no guardian listens.
-fn try_connect(shared: &Shared) -> Result<Option<(OwnedFd, Hello)>, GuardianError> {
+/// One connection attempt; `None` if the guardian of our directory does not listen on the socket `name`.
+fn try_connect(shared: &Shared, name: &str) -> Result<Option<(OwnedFd, Hello)>, GuardianError> {
     let system = |what| move |error| GuardianError::System(what, error);
-    let address = socket_address(&shared.data_dir)
-        .ok()
-        .and_then(|address| {
-            use std::os::linux::net::SocketAddrExt;
-            UnixAddr::new_abstract(address.as_abstract_name()?).ok()
-        })
-        .ok_or(GuardianError::Lost)?;
+    let address = UnixAddr::new_abstract(name.as_bytes()).map_err(system("name the socket"))?;
     let fd = socket(
         AddressFamily::Unix,
         SockType::SeqPacket,
@@ -440,6 +439,9 @@ fn try_connect(shared: &Shared) -> Result<Option<(OwnedFd, Hello)>, GuardianErro
         .map_err(system("read the credentials of the guardian's socket"))?;
     if peer.uid() != nix::unistd::geteuid().as_raw() && peer.uid() != 0 {
         return Err(GuardianError::Impostor { uid: peer.uid() });
+    }
+    if search::is_stranger(peer.pid(), &shared.data_dir) {
+        return Ok(None);
     }
     let mut bytes = Vec::new();
     let hello = Request::Hello { version: VERSION };
@@ -467,12 +469,12 @@ fn try_connect(shared: &Shared) -> Result<Option<(OwnedFd, Hello)>, GuardianErro
 
 /// Starts a guardian process, which calls `setsid` and closes inherited descriptors by itself.
 /// The returned thread ends when that process does.
-fn spawn(shared: &Shared) -> Result<JoinHandle<()>, GuardianError> {
+fn spawn(shared: &Shared, socket: &str) -> Result<JoinHandle<()>, GuardianError> {
     let program = &shared.options.program;
     let mut command = Command::new(program);
     command
         .arg0(called(program))
-        .args(words(shared))
+        .args(words(shared, socket))
         .stdin(Stdio::null())
         .current_dir("/")
         .env_clear();

@@ -5,8 +5,9 @@
 //! before it starts a new guardian.
 
 mod link;
+mod search;
 
-use garden_guardian::{Args, canonical, this_program};
+use garden_guardian::{Args, canonical, socket_name, this_program};
 use link::Link;
 use nix::sys::socket::{MsgFlags, Shutdown, send, shutdown};
 use proto::fence::wire::{Kept, Message, Request, Start};
@@ -25,6 +26,7 @@ use tokio::sync::{mpsc, oneshot};
 pub use garden_guardian::GuardianError;
 pub use proto::fence::wire::Greeting as Hello;
 pub use proto::fence::{Armed, Basis};
+pub use search::is_used_elsewhere;
 
 /// The timeout for a response of the guardian, including the first one, which follows the self-test. Only a guardian
 /// that hangs reaches it: a dead guardian's socket closes at once, and a slow guardian's response is still of use.
@@ -114,7 +116,7 @@ pub struct GuardianClient(Arc<Shared>);
 /// The state shared by the client handles and the thread that reads the guardian's messages.
 #[derive(Debug)]
 struct Shared {
-    /// The canonical path of the data directory.
+    /// The absolute path of the data directory. Its links are not resolved, because they may change.
     data_dir: PathBuf,
     options: AttachOptions,
     next_id: AtomicU32,
@@ -186,7 +188,7 @@ impl GuardianClient {
         options: AttachOptions,
     ) -> Result<(Self, mpsc::Receiver<GuardianEvent>, Hello), GuardianError> {
         let shared = Arc::new(Shared {
-            data_dir: canonical(data_dir),
+            data_dir: std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.into()),
             next_id: AtomicU32::new(1),
             state: Mutex::new(State {
                 log_form: options.log_form.clone(),
@@ -393,9 +395,13 @@ impl GuardianClient {
 }
 
 /// The command line of a guardian with these options.
-fn words(shared: &Shared) -> Vec<OsString> {
+fn words(shared: &Shared, socket: &str) -> Vec<OsString> {
+    // After a downgrade the program may not know `--socket`, so the option is passed only if the path does not imply it.
+    let is_implied =
+        canonical(&shared.data_dir) == shared.data_dir && socket_name(&shared.data_dir) == socket;
     let args = Args {
         data_dir: shared.data_dir.clone(),
+        socket: (!is_implied).then(|| socket.to_owned()),
         log: shared.options.log.clone(),
         fence_ms: u64::try_from(shared.options.fence_bound.as_millis()).unwrap_or(500),
         namespace: shared.options.namespace,

@@ -8,18 +8,18 @@ use super::{DONE_MAX, Done, Ending, Inputs, Member, signals};
 use crate::alarm::Alarm;
 use crate::clock;
 use crate::guardian::GuardianError;
-use crate::guardian::{AttachOptions, GuardianClient, GuardianEvent, Hello};
+use crate::guardian::{AttachOptions, GuardianClient, GuardianEvent, Hello, is_used_elsewhere};
 use crate::journal::Journal;
 use crate::lease::peers::Peers;
 use crate::lease::{Etcd, EtcdEvent};
 use crate::log::TelemetryGuard;
 use crate::postgres::{PgContext, PgEvent, Postgres, pgdata};
 use crate::rest::{RestError, RestHandle, RestRequest, RestState};
-use garden_client::disk;
 use garden_client::etcd::EtcdError;
 use garden_client::etcd::old_store::OldStoreError;
 use garden_client::tls::TlsError;
 use garden_config::{AgentConfig, Loader, LocalConfig};
+use garden_guardian::directory::IN_USE;
 use garden_report::rest::Published;
 use proto::core::decision::LeaseGoal;
 use proto::core::{Memory, Observation};
@@ -28,12 +28,17 @@ use proto::ids::{MemberName, STRICT_PLACEHOLDER};
 use proto::version::VERSION;
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 
 /// How many REST requests may wait for the HA loop.
 const REQUESTS_MAX: usize = 256;
+
+/// How often a data directory that is in use elsewhere is checked.
+const DIRECTORY_POLL: Duration = Duration::from_secs(1);
 
 /// Why the agent could not start, as one line for the log. Nothing has been changed when such an error occurs.
 #[derive(Debug, thiserror::Error)]
@@ -80,11 +85,36 @@ pub async fn run(
     telemetry: Arc<TelemetryGuard>,
 ) -> Result<Ending, StartError> {
     let first = first_meaning(&local)?;
+    if !await_directory(&first.config.postgresql.data_dir).await? {
+        return Ok(Ending::Exit(0));
+    }
     let state = crate::procedure::State::read(&first.config.postgresql.data_dir)?;
     match state.is_some_and(|state| state.parked) {
         true => super::parking::stay_parked(loader, first).await,
         false => take_part(loader, local, telemetry, first).await,
     }
+}
+
+/// Waits while PostgreSQL of another container runs in the data directory, as during an update that starts before it
+/// stops. Returns `false` if the agent is stopped meanwhile.
+async fn await_directory(dir: &Path) -> Result<bool, StartError> {
+    if !is_used_elsewhere(dir) {
+        return Ok(true);
+    }
+    tracing::warn!(
+        "{} {IN_USE}: waiting until that server has stopped",
+        dir.display()
+    );
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    while is_used_elsewhere(dir) {
+        tokio::select! {
+            () = tokio::time::sleep(DIRECTORY_POLL) => {}
+            _ = terminate.recv() => return Ok(false),
+            _ = interrupt.recv() => return Ok(false),
+        }
+    }
+    Ok(true)
 }
 
 async fn take_part(
@@ -114,7 +144,7 @@ async fn take_part(
     let snapshot = contact.at_once().await?;
 
     let fence_bound = Duration::from_millis(first.settings.cluster.native.fence_ms);
-    let (guardian, guardian_events, hello) = attach(&config, fence_bound).await?;
+    let (guardian, guardian_events, hello) = attach(&config, fence_bound)?;
     let (mut member, channels) = assemble(Parts {
         loader,
         local,
@@ -211,7 +241,7 @@ async fn check_postgres(config: &Arc<AgentConfig>) -> Result<(), StartError> {
 
 /// Connects to the guardian (the process that kills PostgreSQL when the lease expires) of this data
 /// directory, and starts a guardian if none is running.
-async fn attach(
+fn attach(
     config: &AgentConfig,
     fence_bound: Duration,
 ) -> Result<(GuardianClient, mpsc::Receiver<GuardianEvent>, Hello), StartError> {
@@ -221,29 +251,10 @@ async fn attach(
         namespace: config.garden.pid_namespace,
         ..AttachOptions::default()
     };
-    let attached = GuardianClient::attach(&config.postgresql.data_dir, options)?;
-    adopt_postmaster(&attached.0, config).await?;
-    Ok(attached)
-}
-
-/// Makes the guardian (the process that kills PostgreSQL when the lease expires) supervise a
-/// running PostgreSQL that Patroni or an operator has started.
-async fn adopt_postmaster(
-    guardian: &GuardianClient,
-    config: &AgentConfig,
-) -> Result<(), StartError> {
-    if guardian.postmaster().is_some() {
-        return Ok(());
-    }
-    let dir = config.postgresql.data_dir.clone();
-    let running = disk::on_disk(move || pgdata::running_postmaster(&dir))
-        .await
-        .flatten();
-    if let Some(pid) = running {
-        tracing::info!("taking over the PostgreSQL that is already running (process {pid})");
-        guardian.adopt(pid).await?;
-    }
-    Ok(())
+    Ok(GuardianClient::attach(
+        &config.postgresql.data_dir,
+        options,
+    )?)
 }
 
 struct Parts {

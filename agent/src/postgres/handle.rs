@@ -77,6 +77,7 @@ impl Postgres {
             ctx,
             guardian,
             processes: watch::Sender::new(known),
+            sampled: watch::Sender::new(None),
             applied: watch::Sender::new(None),
             generation: Default::default(),
             wanted: watch::Sender::new(None),

@@ -3,7 +3,7 @@
 //! second agent is refused, because both would manage the same PostgreSQL.
 #![expect(unsafe_code, reason = "poll with absent descriptors")]
 
-use crate::{GuardianError, socket_address};
+use crate::GuardianError;
 use nix::libc;
 use nix::sys::socket::{
     AddressFamily, Backlog, MsgFlags, SockFlag, SockType, UnixAddr, accept4, bind, getsockopt,
@@ -13,8 +13,6 @@ use proto::fence::wire::Greeting as Hello;
 use proto::fence::wire::{MAX_MESSAGE, Message, Request};
 use proto::time::MonoTime;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
-use std::os::linux::net::SocketAddrExt;
-use std::path::Path;
 use std::time::Duration;
 
 /// Maximum number of connections that have not sent `Hello` yet.
@@ -68,13 +66,10 @@ pub(super) fn is_readable(fd: RawFd) -> bool {
 }
 
 impl Agents {
-    /// Binds the socket of this data directory.
-    pub fn listen(data_dir: &Path) -> Result<Self, GuardianError> {
+    /// Binds the abstract socket with this name.
+    pub fn listen(name: &str) -> Result<Self, GuardianError> {
         let system = |what| move |error| GuardianError::System(what, error);
-        let address = socket_address(data_dir)
-            .ok()
-            .and_then(|address| UnixAddr::new_abstract(address.as_abstract_name()?).ok())
-            .ok_or(GuardianError::Lost)?;
+        let address = UnixAddr::new_abstract(name.as_bytes()).map_err(system("name its socket"))?;
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
         let listener = socket(AddressFamily::Unix, SockType::SeqPacket, flags, None)
             .map_err(system("create its socket"))?;

@@ -7,6 +7,7 @@
 mod agents;
 mod fitness;
 mod load;
+mod place;
 mod requests;
 mod sweep;
 
@@ -15,7 +16,7 @@ use super::note::{self, note};
 use super::spawn::{self, Postmaster};
 use super::timer::{Alarm, Backstop, moment};
 use super::witness::{Duty, Witness};
-use super::{Args, GuardianError, canonical, fence};
+use super::{Args, GuardianError, fence, socket_name};
 use agents::Agents;
 use nix::libc;
 use nix::sys::mman::{MlockAllFlags, mlockall};
@@ -23,11 +24,11 @@ use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid, waitpid};
 use nix::unistd::{Pid, getpid, setsid};
+use place::Place;
 use proto::fence::wire::{Kept, Message};
 use proto::fence::{FenceClock, Moment, Verdict};
 use proto::time::MonoTime;
 use std::os::fd::{AsFd, AsRawFd, RawFd};
-use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::time::Duration;
 use sweep::{Cause, Sweep};
@@ -49,7 +50,7 @@ const PRIORITY: i32 = 1;
 /// The state of the guardian process.
 #[derive(Debug)]
 pub struct Guardian {
-    data_dir: PathBuf,
+    place: Place,
     session: String,
     clock: FenceClock,
     postmaster: Option<Postmaster>,
@@ -91,8 +92,9 @@ impl Guardian {
         let system = |what| move |error| GuardianError::System(what, error);
         let _ = setsid();
         spawn::close_others(&[]);
-        let data_dir = canonical(&args.data_dir);
-        let agents = Agents::listen(&data_dir)?;
+        let place = Place::new(&args.data_dir);
+        let socket = args.socket.clone();
+        let agents = Agents::listen(&socket.unwrap_or_else(|| socket_name(place.path())))?;
         let mut set = SigSet::empty();
         // Survive TERM, INT and HUP. A signal to the whole unit asks for a clean shutdown of PostgreSQL, which the
         // agent performs.
@@ -111,17 +113,16 @@ impl Guardian {
         let signals = SignalFd::with_flags(&set, flags).map_err(system("create a signalfd"))?;
         nix::sys::prctl::set_child_subreaper(true).map_err(system("become a subreaper"))?;
         let writer = note::start_writer(args.log.as_deref()).map_err(system("open the log"))?;
-        let witness =
-            Witness::start(data_dir.as_os_str().as_bytes()).map_err(system("start the witness"))?;
+        let witness = Witness::start(place.bytes()).map_err(system("start the witness"))?;
         let spared = vec![writer, witness.pid()];
         let oom_score = spawn::oom_score().unwrap_or(0);
         let priority = harden();
         let bound = Duration::from_millis(args.fence_ms);
         let session = format!("{:016x}", fastrand::u64(..));
-        note!("INFO", "guarding {}", data_dir.display());
+        note!("INFO", "guarding {}", place.path().display());
         let fitness = fitness::Fitness::measure(bound, priority, args.namespace);
         Ok(Self {
-            data_dir,
+            place,
             session,
             clock: FenceClock::default(),
             postmaster: None,
@@ -159,6 +160,9 @@ impl Guardian {
                 return 0;
             }
             self.wait(wake);
+            if self.place.follow() {
+                self.directory_moved();
+            }
             let terminated = self.read_signals();
             self.reap();
             self.watch_postmaster();
@@ -279,6 +283,10 @@ impl Guardian {
                 status = postmaster.init.as_ref().and_then(Init::status).or(status);
                 self.postmaster_exited(status);
             } else if ended.as_raw() == self.witness.pid() {
+                note!(
+                    "WARNING",
+                    "restarting the witness process, which kills PostgreSQL if the guardian dies"
+                );
                 self.replace_witness();
             } else if ended.as_raw() == self.writer {
                 self.replace_writer();
@@ -300,21 +308,32 @@ impl Guardian {
         }
     }
 
-    /// Restarts the witness, the helper process that kills PostgreSQL if the guardian dies.
-    fn replace_witness(&mut self) {
+    /// The witness has a copy of the old path, so a new one takes over.
+    fn directory_moved(&mut self) {
+        if let Some(old) = self.replace_witness() {
+            old.dismiss();
+        }
         note!(
-            "WARNING",
-            "restarting the witness process, which kills PostgreSQL if the guardian dies"
+            "INFO",
+            "the data directory is now {}",
+            self.place.path().display()
         );
-        match Witness::start(self.data_dir.as_os_str().as_bytes()) {
+    }
+
+    /// Starts a new witness, the helper process that kills PostgreSQL if the guardian dies. Returns the old one.
+    fn replace_witness(&mut self) -> Option<Witness> {
+        match Witness::start(self.place.bytes()) {
             Ok(witness) => {
-                let old = self.witness.pid();
-                self.spared.retain(|pid| *pid != old);
                 self.spared.push(witness.pid());
-                self.witness = witness;
+                let old = std::mem::replace(&mut self.witness, witness);
+                self.spared.retain(|pid| *pid != old.pid());
                 self.tell_witness();
+                Some(old)
             }
-            Err(error) => note!("ERROR", "could not restart the witness process: {error}"),
+            Err(error) => {
+                note!("ERROR", "could not restart the witness process: {error}");
+                None
+            }
         }
     }
 
@@ -391,7 +410,7 @@ impl Guardian {
             && self.clock.armed().is_none()
             && !self.agents.is_connected();
         let scope = fence::Scope {
-            data_dir: (!handed_over).then(|| self.data_dir.as_os_str().as_bytes()),
+            data_dir: (!handed_over).then(|| self.place.bytes()),
             postmaster: self.postmaster.as_ref().map(|p| p.process),
             under: Some(getpid().as_raw()),
             spared: &self.spared,
@@ -419,6 +438,7 @@ impl Guardian {
         }
         self.sweep = None;
         self.clock.emptied();
+        self.place.release();
         if cause == Cause::Fence {
             // Log plain milliseconds, because `human` allocates and memory may be exhausted.
             let millis = took.as_millis();

@@ -3,6 +3,7 @@
 use super::Guardian;
 use super::agents::{Agent, Incoming};
 use super::sweep::{Cause, Sweep};
+use crate::directory::IN_USE;
 use crate::namespace;
 use crate::note::{self, note};
 use crate::spawn::{self, Postmaster};
@@ -13,7 +14,6 @@ use proto::fence::wire::{Message, Request, Start, VERSION};
 use proto::fence::{Armed, Basis};
 use proto::ids::Epoch;
 use rustix::process::{Signal, pidfd_send_signal};
-use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
 /// Maximum number of requests per iteration, so that many requests cannot delay the check of the
@@ -99,6 +99,9 @@ impl Guardian {
     }
 
     fn greet(&mut self, from: Agent, id: u32, version: u16) {
+        if self.not_startable().is_none() {
+            self.resolve(None);
+        }
         self.look_around();
         let greeting = self.greeting();
         let pid = from.pid;
@@ -115,8 +118,13 @@ impl Guardian {
         if let Err(why) = self.clock.may_start(start.bounded) {
             return refused(&why.to_string());
         }
+        self.resolve(None);
+        if !self.place.hold(&self.session) {
+            self.place.release();
+            return refused(&format!("{} {IN_USE}", self.place.path().display()));
+        }
         let started =
-            spawn::Prepared::new(start, &self.data_dir, self.oom_score).and_then(|prepared| {
+            spawn::Prepared::new(start, self.place.path(), self.oom_score).and_then(|prepared| {
                 if self.namespace {
                     namespace::start(&prepared)
                 } else {
@@ -125,8 +133,20 @@ impl Guardian {
             });
         match started {
             Ok(postmaster) => self.guard(postmaster),
-            Err(error) => refused(&note::chain(&error)),
+            Err(error) => {
+                self.place.release();
+                refused(&note::chain(&error))
+            }
         }
+    }
+
+    /// See [`Place::resolve`](super::Place::resolve). Only while no postmaster is guarded.
+    fn resolve(&mut self, pid: Option<i32>) -> bool {
+        let has_moved = self.place.resolve(pid);
+        if has_moved {
+            self.directory_moved();
+        }
+        has_moved
     }
 
     fn adopt(&mut self, pid: i32) -> Message {
@@ -138,8 +158,13 @@ impl Guardian {
         if let Some(why) = self.not_startable() {
             return refused(why);
         }
-        match spawn::adopt(pid, self.data_dir.as_os_str().as_bytes()) {
-            Ok(postmaster) => self.guard(postmaster),
+        self.resolve(Some(pid));
+        match spawn::adopt(pid, self.place.bytes()) {
+            Ok(postmaster) => {
+                // The server runs already, so it is guarded even if another guardian has the lock.
+                self.place.hold(&self.session);
+                self.guard(postmaster)
+            }
             Err(error) => refused(&note::chain(&error)),
         }
     }
@@ -150,16 +175,13 @@ impl Guardian {
         if self.not_startable().is_some() {
             return;
         }
-        let data_dir = self.data_dir.as_os_str().as_bytes();
-        let (postmaster, children) = self.sweeper.servers(data_dir);
-        match postmaster.map(|process| spawn::adopt(process.pid, data_dir)) {
-            Some(Ok(postmaster)) => {
-                let news = self.guard(postmaster);
-                self.agents.tell(&news);
-            }
+        let (postmaster, children) = self.sweeper.servers(self.place.bytes());
+        match postmaster.map(|process| self.adopt(process.pid)) {
+            Some(news @ Message::Postmaster { .. }) => self.agents.tell(&news),
             // The process has exited or cannot be adopted. The next scan tries again.
-            Some(Err(_)) => {}
-            None if children => {
+            Some(_) => {}
+            // Processes in a directory to which the path no longer leads are not ours.
+            None if children && !self.resolve(None) => {
                 note!(
                     "WARNING",
                     "found orphaned PostgreSQL processes without a postmaster"

@@ -108,14 +108,7 @@ async fn start_postmaster(
         .guardian
         .start_postmaster(command.clone(), env, None, bounded)
         .await?;
-    // Do not overwrite a newer report of the guardian, for example that the postmaster has exited.
-    job.shared.processes.send_if_modified(|set| {
-        let fresh = matches!(*set, ProcessSet::Unknown | ProcessSet::Empty);
-        if fresh && job.shared.guardian.postmaster() == Some(pid) {
-            *set = ProcessSet::Alive(pid);
-        }
-        fresh
-    });
+    job.shared.note_guarded(pid);
     if state.has_sync_names() {
         job.ctx().commit_proof.loaded_by_all(pid);
     }

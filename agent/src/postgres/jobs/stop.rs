@@ -14,12 +14,15 @@ use crate::postgres::context::chain;
 use crate::postgres::pgdata;
 use crate::postgres::pgdata::{children, controldata, replaced};
 use crate::postgres::shared::tool::Tool;
-use crate::postgres::shared::{JobCx, JobError, ProcessSet, Shared};
+use crate::postgres::shared::{JobCx, JobError, POLL, ProcessSet, Shared};
 use garden_config::value::shell_words;
+use garden_guardian::fence::{Scope, sweep};
+use garden_guardian::proc::Process;
 use nix::sys::signal::Signal;
 use proto::core::seen::{ControlState, JobEnd, Phase, StopMode, StopReason};
 use proto::wal::{Lsn, Timeline};
 use std::convert::Infallible;
+use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -99,7 +102,9 @@ pub(crate) async fn halt(job: &JobCx, stop: &Stop) -> Result<(), JobError> {
         ProcessSet::Orphans => return fence(job).await,
         ProcessSet::Alive(pid) => pid,
     };
-    adopt(job, postmaster).await?;
+    if job.shared.hand_over(postmaster).await.is_err() {
+        return stop_unguarded(job, postmaster).await;
+    }
     if has_lost_its_directory(job, postmaster).await {
         // A checkpoint would write this server's control file into the other directory.
         return quit(job).await;
@@ -223,21 +228,29 @@ async fn fence(job: &JobCx) -> Result<(), JobError> {
     )))
 }
 
-/// Makes the guardian adopt a postmaster that it did not start, so that its exit is noticed. A single-user server is
-/// never signalled, because an operator may be working in it.
-async fn adopt(job: &JobCx, pid: i32) -> Result<(), JobError> {
-    if job.shared.guardian.postmaster().is_some() {
-        return Ok(());
+/// Stops a postmaster that the guardian does not accept: by a fast shutdown, and by killing what is left of it.
+async fn stop_unguarded(job: &JobCx, pid: i32) -> Result<(), JobError> {
+    let postmaster = Process::read(pid);
+    job.enter(Phase::Stopping).await;
+    if postmaster.is_some_and(|process| process.signal(rustix::process::Signal::INT)) {
+        let until = Instant::now() + QUIT_LIMIT;
+        while pgdata::is_alive(pid) && Instant::now() < until {
+            job.pause(POLL).await?;
+        }
     }
-    let file = pgdata::read_postmaster_pid(&job.ctx().data_dir())?;
-    if file.is_some_and(|file| file.single_user) {
-        return Err(JobError::other(format!(
-            "process {pid} is a single-user server"
-        )));
-    }
-    job.shared.guardian.adopt(pid).await?;
-    job.shared.processes.send_replace(ProcessSet::Alive(pid));
-    Ok(())
+    let dir = job.ctx().data_dir();
+    job.blocking(move || {
+        let dir = garden_guardian::canonical(&dir);
+        let scope = Scope {
+            data_dir: Some(dir.as_os_str().as_bytes()),
+            postmaster,
+            ..Scope::default()
+        };
+        let survive =
+            || std::io::Error::other("processes of PostgreSQL still run after they were killed");
+        sweep(&scope, FENCE_LIMIT).map(drop).ok_or_else(survive)
+    })
+    .await
 }
 
 /// `CHECKPOINT` on the local server. Without a `limit`, it may take as long as it makes progress.

@@ -20,6 +20,7 @@ use crate::postgres::pgdata::{self, DurableState, FoundState, KeptTime};
 use crate::postgres::pgdata::{history, replaced};
 use garden_client::disk;
 use garden_client::postgres::ConnectError;
+use garden_guardian::directory;
 use proto::core::seen::{
     AppliedConf, CommitWait, DISK_SILENT, DataDir, LocalPostgres, Process, Sql, SqlSample,
 };
@@ -41,6 +42,8 @@ const HISTORY_AGE_MAX: Duration = Duration::from_secs(10);
 pub struct ProbeState {
     /// The postmaster's PID according to the guardian. With `None`, `postmaster.pid` is read.
     pub postmaster: Option<i32>,
+    /// The session id of our guardian, which distinguishes its lock on the data directory from that of another.
+    pub guardian_session: Option<String>,
     /// Processes of a dead postmaster are left.
     pub orphans: bool,
     /// The configuration that is in force; copied into the sample.
@@ -179,6 +182,7 @@ pub async fn sample(ctx: &PgContext, state: &mut ProbeState) -> LocalPostgres {
         wal_epoch: cut_off.wal_epoch,
         led: cut_off.led,
         stored_grant: KeptTime::now(cut_off.stored_grant),
+        unguarded: false,
         awaits_approval: ctx.lost.awaits_approval() && ctx.cluster().native.rewind_needs_approval,
     }
 }
@@ -244,8 +248,17 @@ impl ProbeState {
             let found = h.found.as_ref().map(|(history, _)| history.timeline);
             found.max(h.timeline).unwrap_or(Timeline::FIRST)
         });
-        let known = self.postmaster;
-        tokio::task::spawn_blocking(move || DiskFacts::read(&dir, &main_file, known, newest))
+        let (known, session) = (self.postmaster, self.guardian_session.clone());
+        tokio::task::spawn_blocking(move || {
+            let mut facts = DiskFacts::read(&dir, &main_file, known, newest);
+            // A postmaster in another container is invisible, but its guardian's lock is not.
+            if facts.running.is_none()
+                && session.is_some_and(|own| directory::is_locked_by_another(&dir, &own))
+            {
+                facts.data_dir = DataDir::Unreadable(format!("it {}", directory::IN_USE));
+            }
+            facts
+        })
     }
 
     /// The last known timeline, from SQL or else from the control file.
@@ -259,7 +272,8 @@ impl ProbeState {
         let known = self.postmaster.filter(|pid| pgdata::is_alive(*pid));
         match (known.or_else(|| disk.and_then(|d| d.running)), disk) {
             (Some(pid), _) => Process::Alive { pid },
-            (None, _) if self.orphans => Process::Orphans,
+            // The guardian reports the end of its postmaster only a moment later, and that of the children after it.
+            (None, _) if self.orphans || self.postmaster.is_some() => Process::Orphans,
             (None, Some(_)) => Process::Gone,
             (None, None) => Process::Unknown,
         }

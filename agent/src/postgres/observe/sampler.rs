@@ -6,9 +6,11 @@ use super::lockout::Lockout;
 use super::overridden::Overridden;
 use super::probe::{self, ProbeState};
 use super::waits;
+use crate::guardian::GuardianError;
+use crate::postgres::pgdata;
 use crate::postgres::shared::event::PgEvent;
 use crate::postgres::shared::{ProcessSet, Shared};
-use proto::core::seen::Sql;
+use proto::core::seen::{Process, Sql};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -109,7 +111,10 @@ pub(crate) async fn sampler(shared: Arc<Shared>, pace: Arc<Pace>, stop: Cancella
         state.conf = shared.applied.borrow().clone();
         state.target_timeline = *shared.course.borrow();
         state.led = *shared.led.borrow();
-        let sample = Arc::new(probe::sample(&shared.ctx, &mut state).await);
+        state.guardian_session = Some(shared.guardian.hello().session);
+        let mut sample = probe::sample(&shared.ctx, &mut state).await;
+        sample.unguarded = hand_over(&shared, sample.process).await;
+        let sample = Arc::new(sample);
         shared.ctx.lost.note(&shared.ctx, &sample).await;
         crash.note(&sample);
         if state.is_denied() {
@@ -139,6 +144,32 @@ pub(crate) async fn sampler(shared: Arc<Shared>, pace: Arc<Pace>, stop: Cancella
             _ = job.changed() => {}
             () = stop.cancelled() => {}
         }
+    }
+}
+
+/// Tells the jobs and the guardian of the postmaster that the HA rules are about to see. Returns whether the guardian
+/// has refused it although it lives.
+async fn hand_over(shared: &Shared, process: Process) -> bool {
+    let Process::Alive { pid } = process else {
+        shared.sampled.send_replace(None);
+        return false;
+    };
+    shared.sampled.send_replace(Some(pid));
+    // A guardian that is silent or is killing PostgreSQL is reported in other ways.
+    if shared.guardian.postmaster().is_some() || *shared.processes.borrow() == ProcessSet::Orphans {
+        return false;
+    }
+    match tokio::time::timeout(FRESH_LIMIT, shared.hand_over(pid)).await {
+        Ok(Ok(())) => {
+            tracing::info!(
+                "the guardian now monitors a PostgreSQL that was started outside the agent (process {pid})"
+            );
+            false
+        }
+        Ok(Err(GuardianError::Refused(_))) => {
+            shared.guardian.postmaster().is_none() && pgdata::is_alive(pid)
+        }
+        Ok(Err(_)) | Err(_) => false,
     }
 }
 

@@ -61,6 +61,8 @@ pub(crate) struct Shared {
     pub guardian: GuardianClient,
     /// The process state that the guardian reported last.
     pub processes: watch::Sender<ProcessSet>,
+    /// The postmaster that the last sample has found. The guardian may not know it.
+    pub sampled: watch::Sender<Option<i32>>,
     /// The configuration that was written last and loaded; `None` until this agent has done that.
     pub applied: watch::Sender<Option<AppliedConf>>,
     /// The version number of the settings in `ctx` ([`proto::config::Settings::conf_generation`]).
@@ -97,17 +99,40 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// The state of the process set, with `postmaster.pid` as the source while the guardian has not
-    /// reported.
+    /// Which processes run. That the guardian knows none proves nothing, so a postmaster that the HA rules have seen
+    /// counts for as long as it lives.
     pub fn process_set(&self) -> ProcessSet {
         let known = *self.processes.borrow();
-        if known != ProcessSet::Unknown {
-            return known;
+        let found = match known {
+            ProcessSet::Alive(_) | ProcessSet::Orphans => return known,
+            ProcessSet::Empty => self.sampled.borrow().filter(|pid| pgdata::is_alive(*pid)),
+            ProcessSet::Unknown => pgdata::running_postmaster(&self.ctx.data_dir()),
+        };
+        found.map_or(ProcessSet::Empty, ProcessSet::Alive)
+    }
+
+    /// Makes the guardian supervise this postmaster, unless it has one.
+    ///
+    /// # Errors
+    /// The guardian has refused, or cannot be reached.
+    pub async fn hand_over(&self, pid: i32) -> Result<(), GuardianError> {
+        if self.guardian.postmaster().is_none() {
+            self.guardian.adopt(pid).await?;
         }
-        match pgdata::running_postmaster(&self.ctx.data_dir()) {
-            Some(pid) => ProcessSet::Alive(pid),
-            None => ProcessSet::Empty,
-        }
+        self.note_guarded(pid);
+        Ok(())
+    }
+
+    /// Notes the guardian's response that it supervises this postmaster, unless it has reported the exit since.
+    pub fn note_guarded(&self, pid: i32) {
+        self.processes.send_if_modified(|set| {
+            let is_news = matches!(*set, ProcessSet::Unknown | ProcessSet::Empty)
+                && self.guardian.postmaster() == Some(pid);
+            if is_news {
+                *set = ProcessSet::Alive(pid);
+            }
+            is_news
+        });
     }
 
     /// The configuration for a server that starts or changes its upstream now.

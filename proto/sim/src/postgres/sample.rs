@@ -47,6 +47,7 @@ impl World {
         };
         let known = tli > 1 && !self.has(Mutation::TimelineNumberOnly);
         LocalPostgres {
+            unguarded: false,
             data_dir: match (&disk.dir, node.hidden) {
                 (DataDir::Unfinished(_), 0) if self.has(Mutation::UnfinishedHidden) => {
                     DataDir::Initialised

@@ -234,6 +234,8 @@ reasons! {
     LeaseSpent = "lease-spent", "demoted self because DCS is not accessible and I was a leader, or because the leader lease could not be renewed for another reason";
     /// Another member leads, so this PostgreSQL must not take writes.
     LostLock { leader: String } = "lost-lock", "demoting self because {leader} holds the leader lock";
+    /// PostgreSQL was started outside the agent, and the guardian could not kill it at the end of a lease. It is started again under the guardian.
+    Unguarded = "unguarded", "stopping PostgreSQL, because the guardian does not recognize its processes";
     /// PostgreSQL runs as a primary, but this member does not hold the leader lock.
     NoLock = "no-lock", "demoting self because the leader lock is not ours and cannot be taken";
     /// etcd is unavailable, and every other member has confirmed that it will not take over.

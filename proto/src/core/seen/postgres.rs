@@ -377,6 +377,9 @@ pub struct LocalPostgres {
     /// A primary runs its crash recovery. Unlike [`Sql::Rejecting`], this excludes a shutdown.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub recovers: bool,
+    /// The guardian has refused to supervise this postmaster, so its deadline would not stop it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unguarded: bool,
 }
 
 impl LocalPostgres {

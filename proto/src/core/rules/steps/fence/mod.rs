@@ -5,6 +5,7 @@
 //! | first row that applies | deadline | PostgreSQL |
 //! |---|---|---|
 //! | paused | cleared, unless a writable server has lost the lock | left |
+//! | the guardian has refused the server | kept | stopped now |
 //! | not published yet | set by [`ready_to_publish`] | left |
 //! | the lock is ours | that of the lease or the failsafe grants | stopped shortly before it, or in [`isolation`] |
 //! | cannot write | cleared, unless a claim is pending | left |
@@ -36,6 +37,10 @@ pub fn decide(cx: &mut Context) -> Option<Reason> {
     let since = cx.memory.fencing.note_unlocked(unlocked, cx.seen.now);
     match (cx.tenure(), server) {
         _ if cx.paused() => paused(cx, server),
+        // The worst case: a healthy server that was started by hand is restarted once, as the guardian's child.
+        _ if cx.seen.postgres.unguarded => {
+            return demote(cx, StopReason::Offline, StopMode::Fast, Reason::Unguarded);
+        }
         (_, Exposure::Unpublished) => {}
         (Some(tenure), _) => return with_lock(cx, &tenure, server),
         (None, Exposure::ReadOnly) if !may_change(cx) => deadline::clear(cx),
