@@ -1,6 +1,6 @@
 //! Imposes the conditions of an act, and lifts them.
 
-use super::stage::{Cast, POLL, Stage, access_rules, backup_source};
+use super::stage::{Cast, POLL, Stage, backup_source};
 use super::story::Condition;
 use crate::operate::NOTICED;
 use crate::{Member, process, session, wait};
@@ -130,7 +130,7 @@ impl Imposed {
             }
             Condition::WrongAccess => {
                 self.has_wrong_settings = true;
-                reconfigure(stage, json!({ "pg_hba": access_rules(false) }))?;
+                reconfigure(stage, json!({ "pg_hba": stage.access_rules(false) }))?;
             }
         }
         Ok(())
@@ -159,7 +159,7 @@ impl Imposed {
         self.files.iter().try_for_each(std::fs::remove_file)?;
         if self.has_wrong_settings {
             let right =
-                json!({ "parameters": { "work_mem": "8MB" }, "pg_hba": access_rules(true) });
+                json!({ "parameters": { "work_mem": "8MB" }, "pg_hba": stage.access_rules(true) });
             reconfigure(stage, right)?;
         }
         stage.boot_all()?;

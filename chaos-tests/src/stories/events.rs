@@ -1,7 +1,7 @@
 //! Carries out the event of an act.
 
 use super::stage::{Cast, Stage, backup_source};
-use super::story::Event;
+use super::story::{Act, Event};
 use crate::netns::Cut;
 use crate::{Fault, Member, http};
 use anyhow::Result;
@@ -32,10 +32,10 @@ async fn request(member: &Member, path: &str, body: Value) -> Option<String> {
 }
 
 /// Carries out the event. If that is a request, and it has failed, returns the response.
-pub async fn happen(stage: &Stage, cast: Cast, event: Event) -> Result<Option<String>> {
+pub async fn happen(stage: &Stage, cast: Cast, act: &Act) -> Result<Option<String>> {
     let (cluster, all) = (&stage.cluster, stage.all());
     let (leader, standby) = (stage.member(cast.leader)?, stage.member(cast.standby)?);
-    match event {
+    match act.event {
         Event::LeaderLosesPower => stage.cut_power(&[cast.leader])?,
         Event::StandbyLosesPower => stage.cut_power(&[cast.standby])?,
         Event::AllLosePower => {
@@ -57,7 +57,10 @@ pub async fn happen(stage: &Stage, cast: Cast, event: Event) -> Result<Option<St
         Event::LeaderIsolated => {
             stage.network.cut(cast.leader, Cut::Cluster)?;
             // An asynchronous primary keeps taking writes, so their return cannot end this fault.
-            sleep(super::play::UNATTENDED).await;
+            sleep(act.lasts.unwrap_or(super::play::UNATTENDED)).await;
+            if act.lasts.is_some() {
+                stage.network.heal()?;
+            }
         }
         Event::EtcdStalls => {
             Fault::FreezeEtcd.inject(cluster)?;

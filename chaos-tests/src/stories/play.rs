@@ -125,7 +125,7 @@ async fn one_act(stage: &Stage, act: &Act, rows: &mut Rows) -> Result<Outcome> {
     );
     let began = boot_time();
     let imposed = Imposed::all(stage, cast, &act.conditions).await?;
-    let refused = events::happen(stage, cast, act.event).await?;
+    let refused = events::happen(stage, cast, act).await?;
     writer(stage, &first).await;
     imposed.lift(stage).await?;
     // A session with a machine that was off may still wait for a retransmission.

@@ -49,9 +49,11 @@ impl Cast {
 }
 
 /// `postgresql.pg_hba`. Passwords would cost more CPU time than all the rest of a story.
-pub fn access_rules(admits_agents: bool) -> Value {
+fn access_rules(story: &Story, admits_agents: bool) -> Value {
     let method = if admits_agents { "trust" } else { "reject" };
+    let local = if story.foreign { "reject" } else { "trust" };
     json!([
+        format!("host replication all samehost {local}"),
         format!("host all {AGENT_USER} {SUBNET} {method}"),
         format!("host all,replication all {SUBNET} trust"),
     ])
@@ -80,7 +82,7 @@ fn builder(story: &Story, binaries: Binaries) -> Builder {
                 "authentication": { "superuser": { "username": AGENT_USER } },
                 "basebackup": { "checkpoint": "fast" },
                 "parameters": { "shared_buffers": "8MB" },
-                "pg_hba": access_rules(true),
+                "pg_hba": access_rules(story, true),
                 "pre_promote": script("promotion-refused"),
                 "callbacks": { "on_start": callback, "on_stop": callback, "on_role_change": callback },
             },
@@ -118,7 +120,17 @@ impl Stage {
         stage.boot_all()?;
         let leader = stage.healthy(BOOTSTRAP_LIMIT).await?.leader;
         workload::create_table(stage.member(leader)?.postgres_port).await?;
+        for member in stage.cluster.members().iter().filter(|_| story.foreign) {
+            let (path, moved) = (member.data_dir(), member.data_dir().with_file_name("moved"));
+            std::fs::rename(&path, &moved)?;
+            std::os::unix::fs::symlink(&moved, &path)?;
+        }
         Ok(stage)
+    }
+
+    /// `postgresql.pg_hba` of these hosts.
+    pub fn access_rules(&self, admits_agents: bool) -> Value {
+        access_rules(&self.story, admits_agents)
     }
 
     pub fn member(&self, index: usize) -> Result<&Member> {

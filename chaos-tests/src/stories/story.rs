@@ -4,6 +4,7 @@ use anyhow::{Context, Error, Result, ensure};
 use clap::ValueEnum;
 use std::fmt;
 use std::str::FromStr;
+use std::time::Duration;
 
 /// How commits are replicated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -80,6 +81,8 @@ pub enum Event {
 pub struct Act {
     pub conditions: Vec<Condition>,
     pub event: Event,
+    /// How long an isolation lasts, if not as long as other faults. As text: `leader-isolated for 10s`.
+    pub lasts: Option<Duration>,
 }
 
 /// A layout, and what happens to it. As text: `3 quorum apart: standby-full leader-loses-power, switchover`.
@@ -88,6 +91,9 @@ pub struct Story {
     pub(super) members: u16,
     pub(super) commits: Commits,
     pub(super) etcd: Etcd,
+    /// The hosts are not set up as the manual does it: they admit no local replication login, and each data directory
+    /// was moved behind a symbolic link. As text: `3 quorum apart foreign: …`.
+    pub(super) foreign: bool,
     pub(super) acts: Vec<Act>,
 }
 
@@ -103,6 +109,7 @@ impl Story {
             members: draw(rng, &[2, 2, 2, 3, 3, 3, 5]),
             commits: draw(rng, Commits::value_variants()),
             etcd: draw(rng, &[Etcd::Apart, Etcd::Apart, Etcd::OnMembers]),
+            foreign: false,
             acts: Vec::new(),
         };
         let mut steps_left = rng.usize(3..=6);
@@ -114,7 +121,11 @@ impl Story {
             conditions.sort_by_key(|condition| *condition as u8);
             steps_left -= conditions.len() + 1;
             let event = draw(rng, Event::value_variants());
-            story.acts.push(Act { conditions, event });
+            story.acts.push(Act {
+                conditions,
+                event,
+                lasts: None,
+            });
         }
         story
     }
@@ -146,7 +157,9 @@ impl fmt::Display for Act {
         for condition in &self.conditions {
             write!(f, "{} ", name(condition))?;
         }
-        f.write_str(&name(&self.event))
+        f.write_str(&name(&self.event))?;
+        self.lasts
+            .map_or(Ok(()), |lasts| write!(f, " for {}s", lasts.as_secs()))
     }
 }
 
@@ -154,7 +167,13 @@ impl fmt::Display for Story {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let acts: Vec<String> = self.acts.iter().map(Act::to_string).collect();
         let (commits, etcd) = (name(&self.commits), name(&self.etcd));
-        write!(f, "{} {commits} {etcd}: {}", self.members, acts.join(", "))
+        let hosts = if self.foreign { " foreign" } else { "" };
+        write!(
+            f,
+            "{} {commits} {etcd}{hosts}: {}",
+            self.members,
+            acts.join(", ")
+        )
     }
 }
 
@@ -162,10 +181,29 @@ impl FromStr for Act {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self> {
+        let (text, lasts) = match text.split_once(" for ") {
+            Some((text, time)) => {
+                let seconds = time
+                    .trim()
+                    .trim_end_matches('s')
+                    .parse()
+                    .context("a time has the form `for 10s`")?;
+                (text, Some(Duration::from_secs(seconds)))
+            }
+            None => (text, None),
+        };
         let mut words = text.split_whitespace();
         let event = parse(words.next_back())?;
+        ensure!(
+            lasts.is_none() || event == Event::LeaderIsolated,
+            "only leader-isolated takes a time"
+        );
         let conditions = words.map(Some).map(parse).collect::<Result<_>>()?;
-        Ok(Self { conditions, event })
+        Ok(Self {
+            conditions,
+            event,
+            lasts,
+        })
     }
 }
 
@@ -176,11 +214,12 @@ impl FromStr for Story {
         let form =
             "a story has the form `3 quorum apart: standby-full leader-loses-power, switchover`";
         let (layout, acts) = text.split_once(':').context(form)?;
-        let mut words = layout.split_whitespace();
+        let mut words = layout.split_whitespace().peekable();
         let story = Self {
             members: words.next().unwrap_or_default().parse().context(form)?,
             commits: parse(words.next())?,
             etcd: parse(words.next())?,
+            foreign: words.next_if_eq(&"foreign").is_some(),
             acts: acts.split(',').map(str::parse).collect::<Result<_>>()?,
         };
         ensure!(words.next().is_none(), form);
@@ -203,5 +242,7 @@ mod tests {
             assert!((3..=6).contains(&steps), "{story}");
             assert_eq!(story.to_string().parse().ok(), Some(story));
         }
+        let text = "2 async apart foreign: paused leader-isolated for 10s, switchover";
+        assert_eq!(text.parse::<Story>().unwrap().to_string(), text);
     }
 }
