@@ -19,6 +19,8 @@
 
 mod access;
 mod actions;
+#[cfg(test)]
+mod agreement;
 mod args;
 mod doctor;
 mod error;

@@ -11,15 +11,15 @@ use garden_client::http::{
 };
 use garden_client::tls::TlsError;
 use garden_config::CtlConfig;
-use garden_report::rest::MemberReport;
 use garden_report::rest::json::to_text;
+use garden_report::rest::{MemberReport, peer};
 use hyper::{Method, StatusCode};
 use proto::core::seen::{Host, PeerAnswer, PeerStatus, Refusal};
-use proto::ids::{Epoch, MemberName};
+use proto::ids::MemberName;
 use proto::lease::peer::{ClusterIdentity, Identity};
 use proto::time::MonoTime;
-use proto::wal::{Lsn, Timeline};
-use serde_json::{Map, Value, json};
+use proto::wal::Lsn;
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::sync::{Arc, RwLock};
@@ -300,26 +300,8 @@ impl Peers {
     }
 }
 
-/// The header of `GET /patroni` with the highest epoch (leadership term) that a member knows of.
-pub const EPOCH: &str = "garden-epoch";
-
-/// The header of `GET /patroni` with which a member reports that it remembers a later state than etcd shows.
-pub const ETCD_OUTDATED: &str = "garden-etcd-outdated";
-
-/// The header of `GET /patroni` with which a member reports that it reaches etcd.
-pub const ETCD_REACHED: &str = "garden-etcd-reached";
-
-/// The header of `GET /patroni` with which a member reports that a promotion by hand has created its timeline.
-pub const BY_HAND: &str = "garden-promoted-by-hand";
-
 /// The header with which `GET /patroni` asks for [`Position::Fresh`].
 pub const FRESH_POSITION: &str = "garden-fresh-position";
-
-/// The header of `GET /patroni` that says how old the positions in it were when the request came, in milliseconds.
-pub const POSITION_AGE: &str = "garden-position-age-ms";
-
-/// The header of `GET /patroni` that says for how long a leader may still lead without another renewal, in milliseconds.
-pub const LEASE_LEFT: &str = "garden-lease-ms";
 
 /// The header of `GET /patroni` with the leader's last read of etcd. Only older versions use it.
 pub const READING: &str = "garden-etcd";
@@ -415,76 +397,7 @@ pub(crate) fn parse_status(response: &HttpResponse) -> PeerStatus {
             ..PeerStatus::default()
         };
     };
-    let number = |name| {
-        let value = response.headers.get(name)?;
-        value.to_str().ok()?.parse().ok()
-    };
-    PeerStatus {
-        age: number(POSITION_AGE)
-            .map(Duration::from_millis)
-            .unwrap_or_default(),
-        epoch: number(EPOCH).map(Epoch).unwrap_or_default(),
-        etcd_outdated: number(ETCD_OUTDATED).is_some(),
-        reaches_etcd: number(ETCD_REACHED).is_some(),
-        by_hand: number(BY_HAND).is_some(),
-        lease_left: number(LEASE_LEFT).map(Duration::from_millis),
-        ..peer_status(&doc)
-    }
-}
-
-/// Parses a member's status document for an election. If `xlog` is missing, the agent has responded
-/// but its PostgreSQL has not.
-pub fn peer_status(doc: &Map<String, Value>) -> PeerStatus {
-    let tags = doc
-        .get("tags")
-        .and_then(Value::as_object)
-        .cloned()
-        .unwrap_or_default();
-    let watchdog_failed = doc
-        .get("watchdog_failed")
-        .is_some_and(|v| *v == Value::Bool(true));
-    let xlog = doc
-        .get("xlog")
-        .or_else(|| doc.get("wal"))
-        .and_then(Value::as_object);
-    let Some(xlog) = xlog else {
-        return PeerStatus {
-            tags,
-            watchdog_failed,
-            agent_only: true,
-            starting: doc.get("state").and_then(Value::as_str) == Some("starting"),
-            ..PeerStatus::default()
-        };
-    };
-    let position = |key: &str| xlog.get(key).and_then(Value::as_u64).unwrap_or(0);
-    let role = doc.get("role").and_then(Value::as_str);
-    let is_primary = position("location") != 0 || matches!(role, Some("primary" | "master"));
-    let standby = position("received_location").max(position("replayed_location"));
-    let timeline = doc
-        .get("timeline")
-        .and_then(Value::as_u64)
-        .and_then(|n| u32::try_from(n).ok());
-    PeerStatus {
-        is_primary,
-        position: Lsn(if is_primary {
-            position("location").max(standby)
-        } else {
-            standby
-        }),
-        lower_bound: xlog.get("lower_bound") == Some(&Value::Bool(true)),
-        locked_out: doc.get("locked_out") == Some(&Value::Bool(true)),
-        timeline: timeline.filter(|n| *n != 0).map(Timeline),
-        tags,
-        watchdog_failed,
-        streaming: doc.get("replication_state").and_then(Value::as_str) == Some("streaming"),
-        agent_only: false,
-        starting: false,
-        age: Duration::ZERO,
-        epoch: Epoch::default(),
-        etcd_outdated: false,
-        reaches_etcd: false,
-        by_hand: false,
-        backlog: standby - position("replayed_location"),
-        lease_left: None,
-    }
+    peer::parse(&doc, |name| {
+        response.headers.get(name)?.to_str().ok()?.parse().ok()
+    })
 }

@@ -156,8 +156,10 @@ impl Member {
                 Ok(()) => self.watchdog.ping(),
                 Err(err) => tracing::error!("watchdog: {}", garden_guardian::note::chain(&err)),
             }
-            if let LeaseGoal::Record { wait, .. } = &goal
-                && let Some(warning) = self.watchdog.too_late_for(*wait)
+            if matches!(goal, LeaseGoal::Record { .. })
+                && let Some(warning) = self
+                    .watchdog
+                    .too_late_for(self.settings.cluster.earliest_takeover())
             {
                 tracing::warn!("{warning}");
             }

@@ -57,48 +57,23 @@ impl Member {
         let unconfirmed = self.published.borrow().unconfirmed.after(&o.postgres);
         let snapshot = Published {
             unconfirmed,
-            at: o.now,
-            settings: Arc::clone(&self.settings),
             view: last_view.clone().filter(|_| current.is_some()),
             last_view,
             dcs_last_seen: self.last_seen,
-            postgres: Arc::new(o.postgres.clone()),
-            state: standing.state,
-            role: standing.role,
-            leader_until: standing.leader_until,
-            lease_until: standing.lease_until,
-            writable: standing.writable,
-            unready: standing.unready.clone(),
-            paused: self.settings.cluster.pause,
-            failsafe_active: standing.failsafe_active,
-            watchdog_failed: o.watchdog_failed,
-            guardian_unfit: !o.guardian.fit,
-            epoch: standing.epoch,
-            etcd_outdated: standing.etcd_outdated,
-            reaches_etcd: o.dcs.confirmed,
-            by_hand: standing.by_hand,
-            requests: o.requests.clone(),
             preparation: self.memory.preparation.clone(),
             replay,
-            job: o.job.as_ref().map(|job| job.job.label()),
             refused: self.memory.leader_request.refused().cloned(),
-            system_id: o
-                .postgres
-                .control
-                .as_ref()
-                .map(|c| c.system_id)
-                .filter(|id| id.0 != 0),
             next_run: decision.wake_at,
             rule: decision.reason.rule().to_owned(),
             reason: reason.text,
             cause: reason.cause,
-            goal: Some(standing.goal.clone()),
             trouble: self.memory.trouble,
             longest_stall: self.memory.stalls.longest(),
             failovers: failovers.after(&decision.reason, standing.role),
             archiving_failed: self.context.archiving.trouble().is_some()
                 || self.context.archiving.gap().is_some(),
             cycle_micros: u64::try_from(micros).unwrap_or(u64::MAX),
+            ..Published::after(o, Arc::clone(&self.settings), standing)
         };
         self.published.send_replace(Arc::new(snapshot));
     }

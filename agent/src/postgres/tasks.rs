@@ -1,5 +1,6 @@
 //! Short tasks that the HA loop requests. They can run concurrently with a job.
 
+use super::connect::own_checkpoint;
 use super::connect::{self, lineage, same_number};
 use super::context::chain;
 use super::jobs::{bootstrap, cut_off, reload, stop};
@@ -128,7 +129,9 @@ pub(super) async fn slots(shared: Arc<Shared>, plan: SlotPlan) -> TaskResult {
 /// Reads a leader's timeline history.
 pub(super) async fn lineage(shared: Arc<Shared>, leader: MemberName, from: Upstream) -> TaskResult {
     match lineage::ask(&shared.ctx, leader, &from).await {
-        Ok(lineage) => {
+        Ok(mut lineage) => {
+            lineage.lacks_checkpoint = own_checkpoint::lacking(&shared.ctx, &from, &lineage).await;
+            lineage.at = crate::clock::now();
             shared.last_leader.send_replace(from.clone());
             let theirs = lineage.history.clone();
             shared.tell_lineage(lineage).await;

@@ -6,9 +6,7 @@ use super::answer::Answer;
 use super::extract::{Now, Parameters};
 use super::shared::Shared;
 use crate::clock;
-use crate::lease::peers::{
-    BY_HAND, EPOCH, ETCD_OUTDATED, ETCD_REACHED, FRESH_POSITION, LEASE_LEFT, POSITION_AGE, READING,
-};
+use crate::lease::peers::{FRESH_POSITION, READING};
 use axum::extract::State;
 use axum::http::{HeaderMap, Method};
 use garden_report::metrics as metrics_of;
@@ -16,7 +14,7 @@ use garden_report::rest::cluster::history_document;
 use garden_report::rest::health::{alive, passes_soon, ready, verdict};
 use garden_report::rest::json::to_text;
 use garden_report::rest::records as records_of;
-use garden_report::rest::{Published, Query, cluster_document, status_document};
+use garden_report::rest::{Published, Query, cluster_document, peer, status_document};
 use proto::config::ClusterConfig;
 use proto::dcs::ConfigRecord;
 use proto::time::MonoTime;
@@ -81,35 +79,12 @@ pub(super) async fn status(State(shared): State<Arc<Shared>>, headers: HeaderMap
     if headers.contains_key(FRESH_POSITION) {
         until_sampled(&shared, came).await;
     }
-    let (published, now) = (shared.published(), clock::now());
-    // The age of the WAL position, rounded up. A candidate subtracts it from the time of its request, to detect a
-    // position from before the leader lock was free (S3). It is a header, because the document has exactly Patroni's
-    // fields.
-    let age = came
-        .since(published.postgres.sql_at)
-        .as_nanos()
-        .div_ceil(1_000_000);
-    let age = u64::try_from(age).unwrap_or(u64::MAX);
-    // The epoch (leadership term) lets a primary that finds etcd empty detect whether another
-    // member has been the leader since (S23).
-    let epoch = published.epoch.0;
-    let answer = Answer::json(200, to_text(&status_document(&published)))
-        .with(POSITION_AGE, age)
-        .with(EPOCH, epoch);
-    let flags = [
-        (ETCD_OUTDATED, published.etcd_outdated),
-        (ETCD_REACHED, published.reaches_etcd),
-        (BY_HAND, published.by_hand),
-    ];
-    let flags = flags.into_iter().filter(|(_, is_set)| *is_set);
-    let answer = flags.fold(answer, |answer, (name, _)| answer.with(name, 1_u64));
-    // Report the remaining lease time, so that other members know that the lease is valid without seeing a renewal in
-    // etcd.
-    let Some(until) = published.lease_until.filter(|until| now < *until) else {
-        return answer;
-    };
-    let answer = answer.with(LEASE_LEFT, millis(now.until(until)));
-    match shared.state.etcd.reading() {
+    let published = shared.published();
+    let status = published.peer_status(came, clock::now());
+    let answer = Answer::json(200, to_text(&status_document(&published)));
+    let answer =
+        peer::headers(&status).fold(answer, |answer, (name, value)| answer.with(name, value));
+    match status.lease_left.and_then(|_| shared.state.etcd.reading()) {
         Some(reading) => answer.with(READING, reading),
         None => answer,
     }

@@ -233,7 +233,7 @@ impl Watchdog {
     }
 
     /// Returns a warning, once, if the watchdog timeout exceeds `takeover`, the time from the last
-    /// renewal until another member may become leader. The timeout is still computed as in Patroni,
+    /// sign of life until another member may become leader. The timeout is still computed as in Patroni,
     /// because a timeout of a few seconds would reset the machine whenever the agent is replaced or
     /// stalls briefly.
     pub fn too_late_for(&mut self, takeover: Duration) -> Option<String> {
@@ -243,10 +243,11 @@ impl Watchdog {
         }
         self.warned_late = true;
         Some(format!(
-            "the watchdog resets this machine after {} s, but another member can take over after {} s: only the \
-             guardian fences in time. To let the watchdog fence, too, run `gardenctl edit-config -s garden.profile=ttl`",
+            "the watchdog resets this machine after {} s, but another member can take over after {:.1} s: only the \
+             guardian fences in time. To let the watchdog fence, too, run \
+             `gardenctl edit-config -s garden.profile=ttl -s garden.quorum_failover=false`",
             timeout.as_secs(),
-            takeover.as_secs()
+            takeover.as_secs_f64()
         ))
     }
 

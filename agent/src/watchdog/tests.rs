@@ -154,6 +154,29 @@ fn a_reset_after_the_takeover_is_reported_once() {
     watchdog.activate(TTL, LOOP).unwrap();
     assert_eq!(watchdog.too_late_for(TTL), None);
     let warning = watchdog.too_late_for(short).unwrap();
-    assert!(warning.contains("after 16 s") && warning.contains("after 6 s"));
+    assert!(warning.contains("after 16 s") && warning.contains("after 6.0 s"));
     assert_eq!(watchdog.too_late_for(short), None);
+}
+
+#[test]
+fn after_the_printed_advice_no_takeover_precedes_the_reset() {
+    use serde_json::{Value, json};
+    for mode in [json!(false), json!(true), json!("quorum")] {
+        let warning = |document: &Value| {
+            let cluster = proto::config::ClusterConfig::parse(document.as_object().unwrap());
+            let (_scratch, path, _reader) = fifo();
+            let mut watchdog = Watchdog::new(config(WatchdogMode::Automatic, &path));
+            watchdog
+                .activate(cluster.timing.ttl(), cluster.timing.loop_wait())
+                .unwrap();
+            watchdog.too_late_for(cluster.earliest_takeover())
+        };
+        let mut document = json!({ "synchronous_mode": mode });
+        let advice = warning(&document).expect("a warning by default");
+        for setting in advice.trim_end_matches('`').split(" -s garden.").skip(1) {
+            let (name, value) = setting.split_once('=').unwrap();
+            document["garden"][name] = value.into();
+        }
+        assert_eq!(warning(&document), None, "{document}");
+    }
 }

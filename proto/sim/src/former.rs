@@ -35,6 +35,11 @@ pub fn decide_with(
                 s,
             )
         }
+        Mutation::TriedBackupTrusted => {
+            let mut m = m.clone();
+            m.own_wal.leads_with(None);
+            decide(o, &m, s)
+        }
         Mutation::CutOffKept if has_enough_cut_offs(o, s) => {
             let (mut decision, memory) = decide(o, m, s);
             let stays = |action: &Action| !matches!(action, Action::Withdraw(_));

@@ -55,6 +55,7 @@ mutations! {
     LowerBoundTrusted = "the position of a server that still replays counts as its end",
     QuorumOneShort = "one cut-off less is asked for",
     LsnOrderOnly = "positions compare without their timeline, whoever is listed votes",
+    TimelineGuessed = "a timeline that cannot be measured is taken from the control file",
     TimelineNumberOnly = "a timeline is known by its number alone",
     LatestTimeline = "a standby is started for the highest timeline in the archive",
     ReceiverHangs = "a WAL receiver connects for ever",
@@ -79,6 +80,7 @@ mutations! {
     RequestsKept = "a request that cannot be executed now is executed much later",
     // Data.
     WalEndUnread = "a rewound standby waits for a source that is gone",
+    TriedBackupTrusted = "a standby with WAL of its own counts, and the primary is blamed",
     UnfinishedHidden = "an unfinished clone counts as a valid data directory",
     WipeUnchecked = "data is thrown away without a primary to copy from",
 }
@@ -101,6 +103,17 @@ impl Mutation {
     pub fn plan(self, seed: u64, nursery: &mut Nursery) -> Plan {
         if let Some(plan) = aimed::plan(self, seed, nursery) {
             return plan;
+        }
+        let random = match self {
+            Self::TimelineGuessed => Some(Plan::of_seed(seed).with_failed_measurements(1)),
+            Self::TriedBackupTrusted => Some(Plan::of_seed(seed).with_tried_backup(1)),
+            _ => None,
+        };
+        if let Some(plan) = random {
+            return Plan {
+                mutation: Some(self),
+                ..plan
+            };
         }
         let mut rng = fastrand::Rng::with_seed(seed ^ 0xbad);
         let mut shape = Shape::customised(&mut rng);

@@ -9,6 +9,7 @@ mod poolers;
 mod slots;
 mod standby;
 mod tags;
+mod takeover;
 mod timing;
 
 pub use garden::{GardenConfig, NativeConfig};
@@ -16,6 +17,7 @@ pub use poolers::{Pooler, host_and_port};
 pub use slots::{PermanentSlot, SlotMatcher};
 pub use standby::StandbyCluster;
 pub use tags::Tags;
+pub use takeover::shortened_takeover;
 pub use timing::{SECONDS_MAX, Timing};
 
 use crate::ids::MemberName;

@@ -3,7 +3,10 @@
 pub use super::judge::wanted::WantedConf;
 
 use super::judge::slots::SlotPlan;
+use super::judge::status;
 use super::seen::{Job, Led, PoolerOrder, Task, Upstream};
+use super::seen::{Observation, PeerStatus};
+use crate::config::Settings;
 use crate::dcs::txn::Txn;
 use crate::dcs::{PgRole, PgState};
 use crate::ids::{Epoch, JobId, MemberName, Revision};
@@ -67,11 +70,27 @@ pub struct Standing {
     /// A promotion by hand has created the server's timeline (guarantee S3).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub by_hand: bool,
+    /// See [`OwnWal::forked`](super::seen::OwnWal::forked).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub forked: bool,
     /// What the disk should remember of the cluster, if it has something else.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remember: Option<Box<super::seen::Remembered>>,
     /// The leases that the renewal thread must keep alive.
     pub goal: LeaseGoal,
+}
+
+impl Standing {
+    /// What the other members are told after this decision. [`status::timed`] completes it for each request.
+    pub fn status(&self, seen: &Observation, settings: &Settings) -> PeerStatus {
+        PeerStatus {
+            epoch: self.epoch,
+            etcd_outdated: self.etcd_outdated,
+            reaches_etcd: seen.dcs.confirmed,
+            by_hand: self.by_hand,
+            ..status::of_server(seen, settings, self.state, self.forked)
+        }
+    }
 }
 
 /// An action that the agent must carry out.

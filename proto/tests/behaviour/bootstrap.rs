@@ -201,3 +201,15 @@ fn only_a_clone_of_the_remote_primary_creates_a_cluster() {
     let sources = [Some(remote()), Some(follows("node1")), None];
     assert_eq!(sources.map(creates), [true, false, false]);
 }
+
+/// S22: a member with data has reached an emptied etcd while `initdb` ran here.
+#[test]
+fn a_new_cluster_is_not_published_beside_a_member_with_data() {
+    let (key, record) = member("node3", "replica");
+    let late = made(json!({})).key(&key, Some(&record));
+    assert_eq!(orders(&late), (None, false));
+    let marked = late.with(|scene| {
+        scene.o.postgres.data_dir = DataDir::Unfinished("bootstrap of garden".into());
+    });
+    assert_eq!(marked.job().1, Some(Job::SetAside { system: None }));
+}

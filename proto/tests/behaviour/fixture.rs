@@ -228,6 +228,9 @@ impl Fixture {
         self.with(|scene| {
             scene.o.postgres.process = Process::Gone;
             scene.o.postgres.sql = Sql::None;
+            if let Some(control) = &mut scene.o.postgres.control {
+                control.wal_ends_by = Some(Lsn(100));
+            }
         })
     }
 
@@ -247,6 +250,7 @@ impl Fixture {
             scene.o.lineage = Some(Lineage {
                 leader: who.into(),
                 at: NOW,
+                lacks_checkpoint: None,
                 is_primary: true,
                 system_id: SystemId(SYSTEM),
                 history: TimelineHistory::parse(Timeline(2), "1\t0/50\tno recovery target\n")

@@ -519,3 +519,17 @@ fn a_refused_restart_that_no_operator_requested_is_retried_after_a_delay() {
     });
     assert!(scene.decide().1.starts.not_before() > Some(NOW));
 }
+
+#[test]
+fn a_server_that_the_guardian_has_refused_is_stopped_except_in_pause() {
+    for me in ["node1", "node2"] {
+        let unguarded =
+            |dynamic| scene(me, dynamic, json!({})).with(|scene| scene.o.postgres.unguarded = true);
+        let (rule, job) = unguarded(json!({})).job();
+        assert!(
+            rule == "unguarded" && matches!(job, Some(Job::Stop { .. })),
+            "{rule}"
+        );
+        assert_eq!(unguarded(paused()).job().1, None);
+    }
+}

@@ -49,6 +49,8 @@ fn abandoned(dynamic: Value, listed: &[&str]) -> Fixture {
                 since: NOW - Duration::from_secs(60),
             });
             scene.o.postgres.stored_grant = StoredGrant::Nothing;
+            // The wait for a silent leader has its own test.
+            scene.s.cluster.native.default_timing = false;
             sample(scene).receiver = None;
             for peer in ["node1", "node3"] {
                 let (asked_at, status) = (NOW, None);
@@ -568,4 +570,30 @@ fn a_recovering_leader_that_reaches_etcd_is_awaited_before_its_key_arrives() {
         rule(&scene)
     };
     assert_eq!([true, false].map(rule_if), ["race-not-best", "race-claim"]);
+}
+
+#[test]
+fn a_silent_leader_with_asynchronous_commits_gets_as_long_as_with_patroni() {
+    let waits = |seconds, change: fn(&mut PeerAnswer)| {
+        let mut scene = abandoned(json!({}), &["node1", "node2"]);
+        scene.s.cluster.native.default_timing = true;
+        change(scene.o.peers.get_mut(&"node1".into()).expect("asked"));
+        scene.m = scene.decide().1;
+        scene.o.now = NOW + Duration::from_secs(seconds);
+        (scene.o.dcs.confirmed_at, scene.o.postgres.sql_at) = (scene.o.now, scene.o.now);
+        scene.o.dcs.session.as_mut().expect("a session").sent_at = scene.o.now;
+        scene
+            .o
+            .peers
+            .values_mut()
+            .for_each(|answer| answer.asked_at = scene.o.now);
+        rule(&scene) != "race-claim"
+    };
+    // The takeover wait of 5.6 s has passed before.
+    assert_eq!(
+        [14, 15].map(|seconds| waits(seconds, |_| {})),
+        [true, false]
+    );
+    assert!(waits(1, |answer| answer.host = Host::Accepts));
+    assert!(!waits(1, |answer| answer.host = Host::Refuses));
 }

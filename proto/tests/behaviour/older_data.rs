@@ -4,7 +4,7 @@ use crate::fixture::*;
 use proto::dcs::WalPoint;
 
 /// Whether node1 gives up leading if its synchronous standby reports more WAL, and has replayed so many bytes of that.
-fn gives_up(replayed_beyond: u64) -> bool {
+fn gives_up(replayed_beyond: u64, earlier: impl FnOnce(&mut Fixture, WalPoint)) -> bool {
     let leader = scene("node1", json!({"synchronous_mode": true}), json!({}));
     let system = leader
         .o
@@ -13,17 +13,19 @@ fn gives_up(replayed_beyond: u64) -> bool {
         .as_ref()
         .expect("a control file")
         .system_id;
+    let published = WalPoint {
+        system,
+        timeline: Timeline(1),
+        lsn: Lsn(8),
+    };
     let status = proto::dcs::StatusRecord {
-        confirmed: Some(WalPoint {
-            system,
-            timeline: Timeline(1),
-            lsn: Lsn(8),
-        }),
+        confirmed: Some(published),
         ..Default::default()
     };
     let leader = leader
         .key("status", Some(&status.to_value()))
         .key("sync", Some(r#"{"leader":"node1","sync_standby":"node2"}"#))
+        .with(|scene| earlier(scene, published))
         .with(|scene| {
             let Sql::Sample(sample) = &mut scene.o.postgres.sql else {
                 panic!("no sample");
@@ -41,6 +43,76 @@ fn gives_up(replayed_beyond: u64) -> bool {
 
 #[test]
 fn only_replayed_wal_of_a_standby_shows_that_the_primary_has_lost_it() {
-    assert!(gives_up(120));
-    assert!(!gives_up(0), "an incomplete record");
+    assert!(gives_up(120, |_, _| {}));
+    assert!(!gives_up(0, |_, _| {}), "an incomplete record");
+}
+
+#[test]
+fn a_postmaster_that_has_published_a_position_is_not_deposed_by_a_standby() {
+    let after = |pid, beyond| {
+        gives_up(120, |scene, point| {
+            scene.m.own_wal.note_progress(
+                pid,
+                WalPoint {
+                    lsn: Lsn(point.lsn.0 + beyond),
+                    ..point
+                },
+            );
+        })
+    };
+    assert!(!after(7, 0));
+    assert!(after(6, 0), "an earlier postmaster");
+    assert!(after(7, 8), "not published yet");
+}
+
+/// node2 is on the timeline of node1, which reports that it lacks a checkpoint at this position.
+fn compared(lacks_checkpoint: Option<Lsn>) -> Fixture {
+    scene("node2", json!({}), json!({})).with(|scene| {
+        scene.o.postgres.control.as_mut().expect("given").checkpoint = Lsn(64);
+        scene.o.lineage = Some(Lineage {
+            leader: "node1".into(),
+            at: NOW,
+            is_primary: true,
+            system_id: SystemId(SYSTEM),
+            history: TimelineHistory::first(),
+            lacks_checkpoint,
+        });
+    })
+}
+
+#[test]
+fn a_standby_with_a_checkpoint_of_its_own_disconnects_and_does_not_stand() {
+    for intact in [None, Some(Lsn(8))] {
+        assert_eq!(compared(intact).job(), ("following".into(), None));
+    }
+    let mut forked = compared(Some(Lsn(64)));
+    assert_eq!(
+        forked.job().1,
+        Some(Job::Follow {
+            follow: Upstream::None
+        })
+    );
+    assert_eq!(forked.clone().down().job(), ("diverged".into(), None));
+    let (decision, memory) = forked.decide();
+    assert!(decision.standing.forked);
+    forked.m = memory;
+    assert_eq!(forked.key("leader", None).job().0, "race-not-allowed");
+}
+
+#[test]
+fn a_crashed_primary_whose_wal_cannot_be_read_recovers_before_it_writes() {
+    let start = |wal_ends_by| {
+        let crashed = scene("node1", json!({}), json!({})).down().with(|scene| {
+            let control = scene.o.postgres.control.as_mut().expect("given");
+            (control.state, control.wal_ends_by) = (ControlState::InProduction, wal_ends_by);
+            let deadline = NOW + Duration::from_secs(29);
+            scene.o.guardian.armed = Some(Armed {
+                epoch: Epoch(0),
+                deadline,
+            });
+        });
+        crashed.job().0
+    };
+    assert_eq!(start(Some(Lsn(100))), "recover-primary");
+    assert_eq!(start(None), "start-for-promotion");
 }

@@ -223,14 +223,10 @@ fn switchover_leader(cluster: &Cluster, named: Option<String>, force: bool) -> C
 /// Chooses the candidate in a site: a synchronous standby if possible, and then the standby with
 /// the most WAL.
 fn best_of_site(cluster: &Cluster, site: &str) -> CtlResult<String> {
-    let able = |record: &MemberRecord| {
-        record.site.as_deref() == Some(site)
-            && record.is_running()
-            && !Tags(record.tags.clone()).nofailover()
-    };
     let best = cluster
         .standbys()
-        .filter(|(_, record)| able(record))
+        .filter(|(_, record)| record.site.as_deref() == Some(site) && record.is_running())
+        .filter(|(name, record)| cluster.heard.may_lead(name, record))
         .max_by_key(|(name, record)| (cluster.view.sync.involves(name), record.position()));
     let Some((name, _)) = best else {
         return says(

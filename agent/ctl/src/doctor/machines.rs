@@ -4,6 +4,7 @@
 use super::Patient;
 use super::notes::Notes;
 use garden_report::overview::{Severity, problems};
+use proto::config::shortened_takeover;
 use std::time::Duration;
 
 /// Reports members whose disks cannot be written, or whose postmaster does not accept connections.
@@ -31,6 +32,10 @@ pub fn health(patient: &Patient<'_>, notes: &mut Notes) {
 pub fn stalls(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "patience";
     let (scope, native) = (&patient.cluster.scope, &patient.cluster.config.native);
+    let document = patient.cluster.view.config.document();
+    if let Some(warning) = document.and_then(shortened_takeover) {
+        notes.warn(CHECK, warning);
+    }
     let reports = patient.reports();
     let stalls = reports
         .members
@@ -39,11 +44,15 @@ pub fn stalls(patient: &Patient<'_>, notes: &mut Notes) {
     let advice = |(ms, name)| Some((ms, name, recommended(ms, native.patience.0)?));
     if let Some((ms, name, seconds)) = stalls.max().and_then(advice).filter(|_| native.adaptive) {
         let (stalled, patience) = (ms as f64 / 1e3, native.patience);
+        let effect = match patient.cluster.config.silence_tolerated().is_zero() {
+            true => "later",
+            false => "soon after that time, instead of after ttl - loop_wait",
+        };
         notes.warn(
             CHECK,
             format!(
                 "{name} has stalled for {stalled:.1} s, and garden.patience is {patience}. If that may happen again, run \
-                 `gardenctl edit-config {scope} --set garden.patience={seconds}s`; a silent leader is then replaced later"
+                 `gardenctl edit-config {scope} --set garden.patience={seconds}s`; a silent leader is then replaced {effect}"
             ),
         );
     }

@@ -13,7 +13,7 @@
 mod agents;
 mod clients;
 mod course;
-mod plan;
+pub(crate) mod plan;
 mod restore;
 mod run;
 mod start;

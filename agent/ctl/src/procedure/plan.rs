@@ -6,7 +6,8 @@ use crate::access::session::Session;
 use crate::args::Course;
 use crate::error::{CtlResult, says};
 use crate::say;
-use proto::config::{ClusterConfig, Tags};
+use proto::config::ClusterConfig;
+use proto::core::judge::election::Obstacle;
 use proto::core::judge::tenure;
 use proto::dcs::{Initialize, Key, Op, Txn};
 use proto::ids::MemberName;
@@ -68,6 +69,17 @@ pub fn refuse_running(cluster: &Cluster, course: &Course) -> CtlResult<()> {
     }
 }
 
+/// The members that could lead afterwards. A procedure replaces the data, so a fork in it is no obstacle.
+pub fn able_to_lead(cluster: &Cluster) -> Vec<MemberName> {
+    let able = cluster.members().filter(|(name, record)| {
+        let obstacles = cluster.heard.obstacles(name, record);
+        obstacles
+            .iter()
+            .all(|obstacle| *obstacle == Obstacle::Forked)
+    });
+    able.map(|(name, _)| name.clone()).collect()
+}
+
 /// The procedure in which `origin` creates the new data.
 pub fn draft(
     cluster: &Cluster,
@@ -96,16 +108,14 @@ pub fn draft(
             format!("start its agent, or add --without {name} and create it again afterwards"),
         );
     }
-    let able = cluster
-        .members()
-        .filter(|(name, record)| takes_part(name) && !Tags(record.tags.clone()).nofailover());
-    let eligible: Vec<_> = able.map(|(name, _)| name.clone()).collect();
+    let mut eligible = able_to_lead(cluster);
+    eligible.retain(takes_part);
     let Some(origin) = origin
         .or_else(|| eligible.first().cloned())
         .filter(|name| eligible.contains(name))
     else {
         return says(
-            "the member that would lead afterwards is unknown, or has the tag nofailover",
+            "the member that would lead afterwards is unknown, or has the tag nofailover, no usable watchdog or a rejected login",
             format!("the members are {}", cluster.names()),
         );
     };

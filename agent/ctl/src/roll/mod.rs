@@ -10,7 +10,7 @@ pub mod command;
 mod invalid;
 mod plan;
 pub mod steps;
-mod successors;
+pub(crate) mod successors;
 pub mod survey;
 mod wait;
 

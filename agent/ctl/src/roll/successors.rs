@@ -22,11 +22,7 @@ impl Successors {
         for (name, record) in cluster.standbys() {
             let tags = Tags(record.tags.clone());
             let synchronous = !cluster.config.is_synchronous() || can_be_synchronous(record);
-            if tags.nofailover()
-                || tags.nostream()
-                || !synchronous
-                || cluster.heard.cannot_fence.contains(name)
-            {
+            if !cluster.heard.may_lead(name, record) || tags.nostream() || !synchronous {
                 continue;
             }
             if cluster

@@ -123,9 +123,9 @@ fn beginnings(history: &TimelineHistory) -> impl Iterator<Item = (Timeline, Lsn)
         .zip(history.switches.iter().map(|s| s.switch))
 }
 
-/// The word that ends after `length` bytes of the first record (PostgreSQL source, `XLogRecord`). The header may span
+/// The word that ends after `length` bytes of the record at `begins` (PostgreSQL source, `XLogRecord`). The header may span
 /// two pages.
-async fn local_word(
+pub(super) async fn local_word(
     ctx: &PgContext,
     control: &Control,
     timeline: Timeline,

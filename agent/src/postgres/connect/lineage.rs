@@ -73,6 +73,7 @@ pub async fn ask(
         Ok(Lineage {
             leader,
             at: clock::now(),
+            lacks_checkpoint: None,
             is_primary,
             system_id,
             history,

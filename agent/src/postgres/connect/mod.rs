@@ -9,6 +9,7 @@
 pub(crate) mod first_record;
 pub mod lineage;
 pub(crate) mod logins;
+pub(crate) mod own_checkpoint;
 mod passfile;
 pub(crate) mod same_number;
 pub mod source;

@@ -74,10 +74,13 @@ pub struct ProbeState {
     closed: Closed,
 }
 
+/// The newest history file with its time, if there is one.
+type Newest = Result<Option<(TimelineHistory, String)>, history::Unreadable>;
+
 /// The cached content of the newest history file.
 #[derive(Debug)]
 struct History {
-    found: Option<(TimelineHistory, String)>,
+    found: Newest,
     at: MonoTime,
     timeline: Option<Timeline>,
 }
@@ -91,7 +94,7 @@ struct DiskFacts {
     signal_file: bool,
     state: FoundState,
     control_modified: Option<SystemTime>,
-    history: Option<Option<(TimelineHistory, String)>>,
+    history: Option<Newest>,
 }
 
 impl DiskFacts {
@@ -110,7 +113,7 @@ impl DiskFacts {
             signal_file: pgdata::has_signal_file(dir),
             state: pgdata::read_state(dir),
             control_modified: control.and_then(|meta| meta.modified()).ok(),
-            history: with_history.then(|| history::newest(dir)),
+            history: with_history.then(|| history::try_newest(dir)),
         };
         // This is checked last, so that no fact from another directory is reported as the server's.
         if facts.data_dir != DataDir::Empty && alive.is_some_and(|pid| replaced::is_under(pid, dir))
@@ -177,7 +180,8 @@ pub async fn sample(ctx: &PgContext, state: &mut ProbeState) -> LocalPostgres {
             .is_some_and(|d| d.signal_file),
         major_version: ctx.major_version().await.unwrap_or(0),
         conf: state.conf.clone(),
-        history: state.history.as_ref().and_then(|h| h.found.clone()),
+        history: state.history.as_ref().and_then(|h| h.found.clone().ok()?),
+        history_unknown: readable && state.history.as_ref().is_none_or(|h| h.found.is_err()),
         cut_off_epoch: cut_off.cut_off_epoch,
         wal_epoch: cut_off.wal_epoch,
         led: cut_off.led,
@@ -244,9 +248,14 @@ impl ProbeState {
             .history
             .as_ref()
             .filter(|h| now.since(h.at) < HISTORY_AGE_MAX && h.timeline == self.timeline());
-        let newest = fresh.map(|h| {
-            let found = h.found.as_ref().map(|(history, _)| history.timeline);
-            found.max(h.timeline).unwrap_or(Timeline::FIRST)
+        let newest = fresh.and_then(|h| {
+            let found = h
+                .found
+                .as_ref()
+                .ok()?
+                .as_ref()
+                .map(|(history, _)| history.timeline);
+            Some(found.max(h.timeline).unwrap_or(Timeline::FIRST))
         });
         let (known, session) = (self.postmaster, self.guardian_session.clone());
         tokio::task::spawn_blocking(move || {
@@ -550,7 +559,7 @@ mod tests {
                 .look_at_disk(&dir, &main_file)
                 .await
                 .expect("an answer");
-            let found = state.history.as_ref().and_then(|h| h.found.as_ref());
+            let found = state.history.as_ref().and_then(|h| h.found.clone().ok()?);
             assert_eq!(found.map(|(h, _)| h.timeline), Some(Timeline(number)));
         }
     }

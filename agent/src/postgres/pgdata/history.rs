@@ -13,7 +13,25 @@ use std::time::UNIX_EPOCH;
 /// there is none, or the newest cannot be read or understood: an older file would give the wrong
 /// timeline.
 pub fn newest(data_dir: &Path) -> Option<(TimelineHistory, String)> {
-    let timeline = timelines(data_dir).ok()?.into_iter().max()?;
+    try_newest(data_dir).ok()?
+}
+
+/// `pg_wal` or its newest history file cannot be read or understood.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Unreadable;
+
+/// Like [`newest`], but `None` only if there is no history file.
+pub(crate) fn try_newest(data_dir: &Path) -> Result<Option<(TimelineHistory, String)>, Unreadable> {
+    let newest = timelines(data_dir)
+        .map_err(|_| Unreadable)?
+        .into_iter()
+        .max();
+    newest
+        .map(|timeline| with_time(data_dir, timeline).ok_or(Unreadable))
+        .transpose()
+}
+
+fn with_time(data_dir: &Path, timeline: Timeline) -> Option<(TimelineHistory, String)> {
     let path = file(data_dir, timeline);
     let text = read_small(&path).ok()??;
     let text = if text == SKIPPED { TAKEN } else { &text };

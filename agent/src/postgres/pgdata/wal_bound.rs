@@ -8,7 +8,7 @@ use super::{controldata, wal_end};
 use crate::postgres::context::PgContext;
 use crate::postgres::context::control_cache::Control;
 use garden_client::disk;
-use proto::core::seen::ControlData;
+use proto::core::seen::{ControlData, ControlState};
 use proto::wal::{Lsn, Timeline};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -25,6 +25,9 @@ const LONG_HEADER: u64 = 40;
 const SWITCH_RECORD: u64 = 24;
 const ALIGNMENT: u64 = 8;
 
+/// The most that a checkpoint record occupies, with a page header inside it.
+const CHECKPOINT_RECORD_MAX: u64 = 128 + LONG_HEADER;
+
 /// Fills in [`ControlData::is_backup`] and [`ControlData::wal_ends_by`] for a server that is `stopped`, or starting.
 /// What cannot be read stays unchanged.
 pub(crate) async fn add(ctx: &PgContext, data: &mut ControlData, stopped: bool) -> Option<()> {
@@ -36,10 +39,14 @@ pub(crate) async fn add(ctx: &PgContext, data: &mut ControlData, stopped: bool) 
         true => disk::on_disk(move || label.exists()).await?,
         false => control.in_backup,
     };
-    if data.is_backup || (stopped && of_a_primary) {
+    if stopped && !data.is_backup && data.state == ControlState::ShutDown {
+        // After a clean shutdown PostgreSQL ignores later WAL, which a separate volume may still have.
+        data.wal_ends_by = data
+            .checkpoint_end
+            .or(Some(Lsn(data.checkpoint.0 + CHECKPOINT_RECORD_MAX)));
+    } else if data.is_backup || (stopped && of_a_primary) {
         let wal = ctx.data_dir().join("pg_wal");
         let bound = disk::on_disk(move || Wal::new(&wal, &control).bound(&control.data)).await??;
-        // After a clean shutdown PostgreSQL ignores later WAL, which a separate volume may still have.
         data.wal_ends_by = data.checkpoint_end.or(Some(bound));
     }
     Some(())

@@ -6,7 +6,7 @@
 use super::{EtcdState, Facts};
 use crate::rest::live::SILENT;
 use proto::config::Tags;
-use proto::core::judge::election::{self, Verdict};
+use proto::core::judge::election::{self, Obstacle, Verdict};
 use proto::core::judge::{cut_offs, forecast};
 use proto::dcs::{MemberRecord, RecordState};
 use proto::ids::MemberName;
@@ -179,20 +179,22 @@ const NOFAILOVER: &str = "it has the tag nofailover, or failover_priority 0";
 
 /// Why a standby could not take over, as a clause; `None` if it could.
 pub fn obstacle(facts: &Facts, name: &MemberName, record: &MemberRecord) -> Option<String> {
-    if Tags(record.tags.clone()).nofailover() {
-        return Some(NOFAILOVER.to_owned());
+    if let Some(obstacle) = facts.heard.obstacles(name, record).first() {
+        return Some(String::from(match obstacle {
+            Obstacle::Tagged => NOFAILOVER,
+            Obstacle::LockedOut => "its PostgreSQL rejects the login of its agent",
+            Obstacle::Forked => "it has run as a primary on older data",
+            Obstacle::CannotFence if facts.heard.guardian_unfit.contains(name) => {
+                "its guardian has failed the self-test"
+            }
+            Obstacle::CannotFence => "it requires a watchdog and has none",
+        }));
     }
     if !record.is_running() {
         return Some(not_running(record));
     }
     if let Some(trouble) = record.trouble.filter(|trouble| trouble.is_outage()) {
         return Some(trouble.to_string());
-    }
-    if facts.heard.guardian_unfit.contains(name) {
-        return Some(String::from("its guardian has failed the self-test"));
-    }
-    if facts.heard.cannot_fence.contains(name) {
-        return Some(String::from("it requires a watchdog and has none"));
     }
     if record.position().is_none() {
         return Some(String::from("it does not report its WAL position"));
@@ -236,7 +238,7 @@ fn may_become_eligible(facts: &Facts, name: &MemberName, record: &MemberRecord) 
         None | Some("starting" | "restarting" | "crashed" | "unknown") => true,
         Some(_) => record.is_running() && record.position().is_none(),
     };
-    transient && is_counted_on(facts, name) && !Tags(record.tags.clone()).nofailover()
+    transient && is_counted_on(facts, name) && facts.heard.may_lead(name, record)
 }
 
 /// The predicted result of the leader race for each member. As in a real race, lag is measured from
@@ -258,7 +260,7 @@ fn verdicts(facts: &Facts) -> BTreeMap<MemberName, Verdict> {
             (entry.record.xlog_location, entry.record.receive_lsn) = (flushed, flushed);
         }
     }
-    forecast::without_leader(&view, &facts.config, &facts.heard.cannot_fence)
+    forecast::without_leader(&view, &facts.config, &facts.heard.reported)
 }
 
 /// Why a result of the leader race disqualifies a member, as a clause. `None` if the member would
@@ -295,6 +297,7 @@ fn barred(verdict: &Verdict) -> Option<String> {
         | Verdict::Paused
         | Verdict::PeerAhead { .. }
         | Verdict::HigherPriority { .. }
+        | Verdict::LeaderIsAway { .. }
         | Verdict::PeerInLeadersSite { .. }
         | Verdict::PeerReplays { .. }
         | Verdict::PeerIsFitter { .. }
@@ -374,7 +377,9 @@ pub fn patience_if_synchronous(facts: &Facts) -> Option<u64> {
 pub fn patience(facts: &Facts) -> u64 {
     match &facts.view.record {
         Some(entry) if entry.record.state == RecordState::Held => {
-            entry.record.wait_ms().div_ceil(1000)
+            let wait =
+                Duration::from_millis(entry.record.wait_ms()).max(facts.config.silence_tolerated());
+            (wait + Duration::from_millis(999)).as_secs()
         }
         _ => facts.config.timing.ttl().as_secs(),
     }

@@ -6,6 +6,7 @@ use super::{EtcdState, Facts, NoReport, Severity, forecast, verdict};
 use crate::rest::MemberReport;
 use crate::rest::live::SILENT;
 use proto::config::Tags;
+use proto::core::judge::election::Obstacle;
 use proto::core::reason::{Cause, advice, with_advice};
 use proto::dcs::MemberRecord;
 use proto::ids::MemberName;
@@ -332,7 +333,8 @@ pub fn from_outside(facts: &Facts, name: &MemberName, record: &MemberRecord) -> 
             Some("See the lines with `guardian:` in its log"),
         ));
     }
-    facts.heard.cannot_fence.contains(name).then(|| {
+    let obstacles = facts.heard.obstacles(name, record);
+    obstacles.contains(&Obstacle::CannotFence).then(|| {
         let action = advice("release-watchdog", None, &facts.scope, name.as_str());
         let fact = "it requires a watchdog and has none, so it cannot lead";
         Problem::new(fact, action.as_deref())

@@ -3,7 +3,7 @@
 use super::{EtcdState, Facts};
 use crate::rest::MemberReport;
 use crate::rest::live::SILENT;
-use proto::config::Tags;
+use proto::core::judge::election::Obstacle;
 use proto::core::judge::{confirmed, election, failsafe, tenure};
 use proto::core::reason::Cause;
 use proto::dcs::{MemberRecord, Trouble};
@@ -23,6 +23,8 @@ pub enum WayOut {
     },
     /// Only members with the tag `nofailover` run; this one has the most WAL.
     RemoveTag(MemberName),
+    /// The only members that could lead cannot log in to their PostgreSQL; this one has the most WAL.
+    RepairLogin(MemberName),
     /// No PostgreSQL runs, and none is started in pause.
     Resume,
     /// No member that could be promoted runs.
@@ -56,11 +58,14 @@ impl WayOut {
         if facts.view.record_garbled {
             return Some(Self::DeleteRecord);
         }
-        let is_tagged = |record: &MemberRecord| Tags(record.tags.clone()).nofailover();
-        let able = running(facts).filter(|(name, _)| !facts.heard.cannot_fence.contains(*name));
+        let has = |name, record, obstacle| facts.heard.obstacles(name, record).contains(&obstacle);
+        let able =
+            running(facts).filter(|(name, record)| !has(*name, *record, Obstacle::CannotFence));
         let best = able.max_by_key(|(name, record)| {
             (
-                !is_tagged(record),
+                // A failover overrides this obstacle, but loses commits; removing the others loses none.
+                !has(*name, *record, Obstacle::Forked),
+                facts.heard.may_lead(name, record),
                 record.timeline,
                 is_complete(facts, name, record),
                 record.position(),
@@ -73,7 +78,12 @@ impl WayOut {
             }
             None if facts.are_all_empty() => Self::BeginAgain,
             None => Self::StartMember,
-            Some((name, record)) if is_tagged(record) => Self::RemoveTag(name.clone()),
+            Some((name, record)) if has(name, record, Obstacle::Tagged) => {
+                Self::RemoveTag(name.clone())
+            }
+            Some((name, record)) if has(name, record, Obstacle::LockedOut) => {
+                Self::RepairLogin(name.clone())
+            }
             Some((name, record)) => Self::Failover {
                 candidate: name.clone(),
                 old_primary_is_down: failsafe::second_primary(&facts.view, &facts.config, name).is_some()
@@ -131,6 +141,10 @@ impl WayOut {
             Self::RemoveTag(name) => format!(
                 "remove the tag nofailover or failover_priority from the file of {name}, then run `gardenctl reload {scope} {name}`. No synchronous commit is lost, but the last asynchronous ones may be"
             ),
+            Self::RepairLogin(name) => format!(
+                "give the agent of {name} the password that its database has, in postgresql.authentication.superuser.password or \
+                 PATRONI_SUPERUSER_PASSWORD, and restart that agent. Its log shows why the login is rejected. No synchronous commit is lost"
+            ),
             Self::Resume => format!(
                 "{check}run `gardenctl resume {scope} \
                  --old-primary-is-down`, so that the agents start PostgreSQL and elect a leader. No synchronous commit is lost"
@@ -162,9 +176,16 @@ fn running(facts: &Facts) -> impl Iterator<Item = (&MemberName, &MemberRecord)> 
 /// shows that `/sync` is outdated.
 fn is_complete(facts: &Facts, name: &MemberName, record: &MemberRecord) -> bool {
     let (view, config) = (&facts.view, &facts.config);
+    let is_forked = |name: &MemberName, record: &MemberRecord| {
+        facts
+            .heard
+            .obstacles(name, record)
+            .contains(&Obstacle::Forked)
+    };
     let confirms = |(voter, its): &(&MemberName, &MemberRecord)| {
         view.sync.lists(voter)
             && !facts.heard.replaying.contains(*voter)
+            && !is_forked(voter, its)
             && its.timeline == record.timeline
             && its.position() <= record.position()
     };
@@ -173,6 +194,7 @@ fn is_complete(facts: &Facts, name: &MemberName, record: &MemberRecord) -> bool 
     election::sync_active(view, config)
         && confirmed::missing(view, config, record.timeline, position).is_none()
         && view.sync.lists(name)
+        && !is_forked(name, record)
         && !config.pause
         && !facts.reports.values().flatten().any(doubts)
         && running(facts).filter(confirms).count() as u64

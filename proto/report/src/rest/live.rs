@@ -1,8 +1,11 @@
 //! Updates the member data from etcd with the live status of the agents. This is needed because a
 //! dead member's key looks healthy until it expires.
 
-use super::Published;
 use super::status::sample;
+use super::{Published, peer};
+use proto::config::Tags;
+use proto::core::judge::election::{self, Obstacle};
+use proto::core::seen::PeerStatus;
 use proto::dcs::{ClusterView, LeaderRecord, MemberRecord};
 use proto::ids::{LeaseId, MemberName, Revision};
 use proto::wal::{Lsn, Timeline};
@@ -28,15 +31,44 @@ pub enum Answer {
 pub struct Heard {
     /// Members whose agent does not respond, but whose PostgreSQL replicates to or from another member.
     pub without_agent: BTreeSet<MemberName>,
-    /// Members that cannot become the leader, because a required watchdog or their guardian does not work.
-    pub cannot_fence: BTreeSet<MemberName>,
-    /// Those of `cannot_fence` whose guardian is the cause.
+    /// What keeps members from leading, apart from their tags; see [`Heard::obstacles`].
+    pub reported: BTreeMap<MemberName, Vec<Obstacle>>,
+    /// The members whose guardian is the cause of [`Obstacle::CannotFence`].
     pub guardian_unfit: BTreeSet<MemberName>,
     /// Standbys that still replay their local WAL, and so report too low a position.
     pub replaying: BTreeSet<MemberName>,
     /// The original WAL position from `/status`, if [`refresh`] has replaced it in the view with
     /// the leader's live position.
     pub stored_optime: Option<Lsn>,
+}
+
+impl Heard {
+    /// Notes what a member has reported.
+    pub fn note(&mut self, name: &MemberName, status: &PeerStatus) {
+        if status.lower_bound {
+            self.replaying.insert(name.clone());
+        }
+        for obstacle in election::obstacles(status).filter(|found| *found != Obstacle::Tagged) {
+            self.reported
+                .entry(name.clone())
+                .or_default()
+                .push(obstacle);
+        }
+    }
+
+    /// Why the member with this key cannot lead. Only its tags are known if its agent has not responded.
+    pub fn obstacles(&self, name: &MemberName, record: &MemberRecord) -> Vec<Obstacle> {
+        let tagged = Tags(record.tags.clone())
+            .nofailover()
+            .then_some(Obstacle::Tagged);
+        let reported = self.reported.get(name).into_iter().flatten().copied();
+        tagged.into_iter().chain(reported).collect()
+    }
+
+    /// Whether the member has no obstacle.
+    pub fn may_lead(&self, name: &MemberName, record: &MemberRecord) -> bool {
+        self.obstacles(name, record).is_empty()
+    }
 }
 
 /// Updates the member data in `view` with the agents' responses. A member whose agent does not
@@ -62,17 +94,9 @@ pub fn refresh(view: &mut ClusterView, answers: &BTreeMap<MemberName, Answer>) -
         match answer {
             Answer::Status(status) => {
                 read(&mut entry.record, status);
-                if status
-                    .get("xlog")
-                    .is_some_and(|xlog| xlog.get("lower_bound").is_some())
-                {
-                    heard.replaying.insert(name.clone());
-                }
+                heard.note(name, &peer::parse(status, |_| None));
                 if status.get("guardian_unfit") == Some(&Value::Bool(true)) {
                     heard.guardian_unfit.insert(name.clone());
-                }
-                if status.get("watchdog_failed") == Some(&Value::Bool(true)) {
-                    heard.cannot_fence.insert(name.clone());
                 }
             }
             Answer::Silent => {
@@ -238,7 +262,10 @@ mod tests {
         ]);
         let heard = refresh(&mut view, &answers);
         assert_eq!(heard.without_agent, BTreeSet::from(["gd-a".into()]));
-        assert_eq!(heard.cannot_fence, BTreeSet::from(["gd-b".into()]));
+        assert_eq!(
+            heard.reported,
+            [("gd-b".into(), vec![Obstacle::CannotFence])].into()
+        );
     }
 
     #[test]

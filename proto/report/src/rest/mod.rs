@@ -15,6 +15,7 @@ pub mod health;
 pub mod json;
 pub mod live;
 pub mod member;
+pub mod peer;
 pub mod preflight;
 pub mod profile;
 pub mod progress;
@@ -34,10 +35,12 @@ pub use requests::{Reply, RestartBody};
 pub use status::{shown_role, shown_state, status_document};
 
 use proto::config::Settings;
+use proto::core::Observation;
 use proto::core::decision::LeaseGoal;
-use proto::core::judge::sync;
+use proto::core::decision::Standing;
+use proto::core::judge::{self, sync};
 use proto::core::reason::Cause;
-use proto::core::seen::{LocalPostgres, OperatorRequests, Preparation, Refusal, Sql};
+use proto::core::seen::{LocalPostgres, OperatorRequests, PeerStatus, Preparation, Refusal, Sql};
 use proto::dcs::view::ClusterView;
 use proto::dcs::{PgRole, PgState, Trouble};
 use proto::ids::{Epoch, SystemId};
@@ -91,15 +94,9 @@ pub struct Published {
     pub guardian_unfit: bool,
     /// The highest epoch that this member knows.
     pub epoch: Epoch,
-    /// This member remembers a later state of the cluster than etcd shows.
+    /// What the other members are told, without the times; see [`Published::peer_status`].
     #[serde(default)]
-    pub etcd_outdated: bool,
-    /// This member's copy of the etcd keys is known to be current.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub reaches_etcd: bool,
-    /// A promotion by hand has created the server's timeline.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub by_hand: bool,
+    pub peer: PeerStatus,
     /// The pending requests of operators.
     #[serde(rename = "wishes")]
     pub requests: OperatorRequests,
@@ -172,9 +169,7 @@ impl Published {
             watchdog_failed: false,
             guardian_unfit: false,
             epoch: Epoch::default(),
-            etcd_outdated: false,
-            reaches_etcd: false,
-            by_hand: false,
+            peer: PeerStatus::default(),
             requests: OperatorRequests::default(),
             job: None,
             refused: None,
@@ -193,6 +188,46 @@ impl Published {
             trouble: None,
             longest_stall: Duration::ZERO,
         }
+    }
+
+    /// The part of the status that follows from one decision and its observation. The rest is as in [`Self::starting`].
+    pub fn after(seen: &Observation, settings: Arc<Settings>, standing: &Standing) -> Self {
+        let system = seen
+            .postgres
+            .control
+            .as_ref()
+            .map(|control| control.system_id);
+        Self {
+            postgres: Arc::new(seen.postgres.clone()),
+            state: standing.state,
+            role: standing.role,
+            leader_until: standing.leader_until,
+            lease_until: standing.lease_until,
+            writable: standing.writable,
+            unready: standing.unready.clone(),
+            paused: settings.cluster.pause,
+            failsafe_active: standing.failsafe_active,
+            watchdog_failed: seen.watchdog_failed,
+            guardian_unfit: !seen.guardian.fit,
+            epoch: standing.epoch,
+            peer: standing.status(seen, &settings),
+            requests: seen.requests.clone(),
+            job: seen.job.as_ref().map(|job| job.job.label()),
+            system_id: system.filter(|id| id.0 != 0),
+            goal: Some(standing.goal.clone()),
+            ..Self::starting(settings, seen.now)
+        }
+    }
+
+    /// The status for another member, whose request `came` at or before `now`.
+    pub fn peer_status(&self, came: MonoTime, now: MonoTime) -> PeerStatus {
+        judge::status::timed(
+            self.peer.clone(),
+            self.postgres.sql_at,
+            self.lease_until,
+            came,
+            now,
+        )
     }
 
     /// Whether this member holds the lock at `now`. This depends only on the clock, so that a stalled main loop cannot

@@ -14,12 +14,7 @@ pub const STATE_UNKNOWN: &str = "unknown";
 /// The result of the last status query to PostgreSQL; `None` while the server is being stopped or
 /// created.
 pub fn sample(published: &Published) -> Option<&SqlSample> {
-    match (&published.postgres.sql, published.state) {
-        (Sql::Sample(sample), PgState::Running | PgState::Starting | PgState::Restarting) => {
-            Some(sample)
-        }
-        _ => None,
-    }
+    proto::core::judge::status::sample(&published.postgres, published.state)
 }
 
 /// The `state` in REST responses.
@@ -180,6 +175,9 @@ fn put_member(doc: &mut Map<String, Value>, published: &Published) {
             "scheduled_restart".into(),
             Value::Object(scheduled_restart(scheduled)),
         );
+    }
+    if published.peer.forked {
+        doc.insert("forked".into(), json!(true));
     }
     if published.guardian_unfit {
         doc.insert("guardian_unfit".into(), json!(true));

@@ -40,6 +40,8 @@ pub struct Checks {
     pub twins: bool,
     /// WAL branches that began with a manual promotion, and on which no member has led since.
     pub hand_made: BTreeSet<usize>,
+    /// The branches that backups have written when an operator tried them.
+    pub tried: BTreeSet<usize>,
     /// Servers that an operator promoted manually.
     pub by_hand: BTreeMap<usize, T>,
     /// Primaries whose agents were stopped during a pause. Nothing stops these primaries when the pause ends.

@@ -135,7 +135,7 @@ impl World {
         let stays = node.agent.as_ref().is_some_and(|a| !a.o.requests.shutdown);
         let runs = node.pg.run == Run::Running && node.disk.dir == DataDir::Initialised;
         let reaches_etcd = self.answers_rest(n) && self.net.both(Plane::Etcd, n, ETCD);
-        stays && runs && reaches_etcd && !self.is_silent(n)
+        stays && runs && reaches_etcd && !self.is_silent(n) && !node.disk.was_tried
     }
 
     fn is_silent(&self, n: usize) -> bool {
@@ -256,7 +256,8 @@ impl World {
 
     /// Whether the member has WAL that the last primary lacked.
     pub fn has_diverged(&self, n: usize) -> bool {
-        let (disk, last) = (&self.nodes[n].disk, self.branches.len() - 1);
+        let led = (0..self.branches.len()).rfind(|branch| !self.checks.tried.contains(branch));
+        let (disk, last) = (&self.nodes[n].disk, led.unwrap_or(0));
         !self.holds(last, self.branches[last].end, (disk.branch, disk.flush))
     }
 

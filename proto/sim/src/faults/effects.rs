@@ -110,6 +110,11 @@ impl World {
                 }
                 self.probe_now(n);
             }
+            Kind::WalUnreadable => count(&mut node.wal_unreadable, begins),
+            Kind::ControlUnreadable => count(&mut node.control_unreadable, begins),
+            Kind::Unguarded if begins => node.pg.unguarded = node.pg.run == Run::Running,
+            Kind::TriedBackup if begins => self.take_backup(n),
+            Kind::TriedBackup => self.try_backup(n, fault.dice),
             Kind::RestoreHangs => count(&mut node.restore_hangs, begins),
             Kind::LoginsRefused => count(&mut node.logins_refused, begins),
             Kind::FilesBroken => {

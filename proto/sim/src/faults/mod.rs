@@ -100,6 +100,10 @@ kinds! {
     OlderDisk = "a machine boots from a snapshot of its disk",
     OlderData = "a data directory is reverted under its agent",
     StartedByHand = "a stopped primary is started by hand in pause",
+    WalUnreadable = "the agent cannot read pg_wal",
+    ControlUnreadable = "the agent cannot read the control file",
+    Unguarded = "the guardian refuses a running server",
+    TriedBackup = "a backup is tried as a primary on a standby's machine",
 }
 
 impl Kind {

@@ -1,8 +1,10 @@
 //! Disks that go back in time. The snapshot is taken when the fault begins, and restored when it ends.
 
-use super::super::world::World;
+use super::super::clock::MS;
+use super::super::postgres::Branch;
+use super::super::world::{Ev, World};
 use proto::core::judge::sync::names_of_key;
-use proto::core::seen::{DataDir, Upstream};
+use proto::core::seen::{ControlState, DataDir, Upstream};
 
 impl World {
     pub(super) fn snapshot_disk(&mut self, n: usize) {
@@ -43,6 +45,36 @@ impl World {
         {
             self.checks.by_hand.insert(n, self.now);
         }
+    }
+
+    /// The backup has the leader's state files.
+    pub(super) fn take_backup(&mut self, n: usize) {
+        let source = self.primary().filter(|primary| *primary != n);
+        self.nodes[n].snapshot = source.map(|primary| Box::new(self.nodes[primary].disk.clone()));
+    }
+
+    /// With the agent stopped, an operator restores the backup, runs it as a primary for a while, and stops it.
+    pub(super) fn try_backup(&mut self, n: usize, dice: u32) {
+        let Some(mut disk) = self.nodes[n].snapshot.take() else {
+            return;
+        };
+        let end = disk.flush + 120 * (1 << (dice % 14));
+        self.branches.push(Branch {
+            tli: self.branches[disk.branch].tli,
+            parent: Some((disk.branch, disk.flush)),
+            end,
+            writer: n,
+        });
+        disk.branch = self.branches.len() - 1;
+        (disk.flush, disk.replay, disk.ckpt) = (end, end, end - 120);
+        (disk.state, disk.was_tried) = (ControlState::ShutDown, true);
+        disk.ckpt_tli = self.branches[disk.branch].tli;
+        disk.slots.clear();
+        self.checks.tried.insert(disk.branch);
+        self.end_agent(n);
+        self.nodes[n].snapshot = Some(disk);
+        self.revert(n);
+        self.after(MS, Ev::AgentStart { n });
     }
 
     fn revert(&mut self, n: usize) {

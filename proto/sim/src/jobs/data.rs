@@ -162,6 +162,7 @@ impl World {
             consistent: theirs.flush,
             signal: true,
             cut_off_epoch: mine.cut_off_epoch,
+            was_tried: false,
             wal_epoch: proto::ids::Epoch(0),
             led: None,
             slots: Vec::new(),

@@ -93,6 +93,8 @@ pub struct Pg {
     pub closed: bool,
     /// When the standby last got WAL, or became consistent.
     pub wal_changed: T,
+    /// The guardian has refused to supervise this server.
+    pub unguarded: bool,
     /// A session loads data in bulk.
     pub loads: bool,
     /// The member that held the lock when this standby last got WAL from the archive.
@@ -138,6 +140,7 @@ impl Pg {
             is_newly_promoted: false,
             busy_until: 0,
             resets: 0,
+            unguarded: false,
             loads: false,
             closed: false,
             wal_changed: 0,
@@ -182,6 +185,8 @@ pub struct Disk {
     pub overflowed: bool,
     /// Where the last segment from the archive ended.
     pub restored_to: u64,
+    /// The last checkpoint is that of a backup that an operator has tried as a primary.
+    pub was_tried: bool,
     pub ckpt: u64,
     pub ckpt_tli: u32,
     pub signal: bool,
@@ -207,6 +212,7 @@ impl Disk {
             lacks_wal: false,
             restored_to: 0,
             overflowed: false,
+            was_tried: false,
             ckpt: 0,
             ckpt_tli: 0,
             signal: false,

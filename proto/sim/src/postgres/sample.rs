@@ -19,25 +19,7 @@ impl World {
             .as_ref()
             .map(|a| a.applied.clone())
             .filter(|conf| *conf != Default::default());
-        let early = self.has(Mutation::ReleaseBeforeEmpty);
-        let process = match node.pg.run {
-            Run::Gone => Process::Gone,
-            Run::Orphans | Run::Stopping if early => Process::Gone,
-            Run::Orphans => Process::Orphans,
-            Run::Starting | Run::Running | Run::Stopping => Process::Alive {
-                pid: i32::try_from(node.pg.life - node.pg.resets).unwrap_or(1),
-            },
-        };
-        let sql = match node.pg.run {
-            Run::Gone | Run::Orphans => Sql::None,
-            Run::Stopping if early => Sql::None,
-            Run::Starting | Run::Stopping => Sql::Rejecting,
-            Run::Running if self.is_closed_and_moving(n) => Sql::Rejecting,
-            Run::Running if node.pg.silent_until > self.now || node.logins_refused > 0 => {
-                Sql::Silent
-            }
-            Run::Running => Sql::Sample(Box::new(self.sample(n))),
-        };
+        let (process, sql) = self.look_at_server(n);
         let disk = &node.disk;
         let there = disk.dir == DataDir::Initialised && node.hidden == 0;
         let tli = if there {
@@ -45,9 +27,12 @@ impl World {
         } else {
             0
         };
-        let known = tli > 1 && !self.has(Mutation::TimelineNumberOnly);
+        let known = tli > 1 && node.wal_unreadable == 0 && !self.has(Mutation::TimelineNumberOnly);
         LocalPostgres {
-            unguarded: false,
+            unguarded: node.pg.unguarded && matches!(process, Process::Alive { .. }),
+            history_unknown: there
+                && node.wal_unreadable > 0
+                && !self.has(Mutation::TimelineGuessed),
             data_dir: match (&disk.dir, node.hidden) {
                 (DataDir::Unfinished(_), 0) if self.has(Mutation::UnfinishedHidden) => {
                     DataDir::Initialised
@@ -58,7 +43,9 @@ impl World {
             process,
             sql,
             sql_at: node.clock.local(self.now),
-            control: there.then(|| self.control(n)),
+            // The agent keeps what it has read for as long as the server runs.
+            control: (there && (node.control_unreadable == 0 || node.pg.lives()))
+                .then(|| self.control(n)),
             signal_file: disk.signal,
             major_version: 15,
             conf,
@@ -82,9 +69,35 @@ impl World {
         }
     }
 
+    fn look_at_server(&self, n: usize) -> (Process, Sql) {
+        let node = &self.nodes[n];
+        let early = self.has(Mutation::ReleaseBeforeEmpty);
+        let process = match node.pg.run {
+            Run::Gone => Process::Gone,
+            Run::Orphans | Run::Stopping if early => Process::Gone,
+            Run::Orphans => Process::Orphans,
+            Run::Starting | Run::Running | Run::Stopping => Process::Alive {
+                pid: i32::try_from(node.pg.life - node.pg.resets).unwrap_or(1),
+            },
+        };
+        let sql = match node.pg.run {
+            Run::Gone | Run::Orphans => Sql::None,
+            Run::Stopping if early => Sql::None,
+            Run::Starting | Run::Stopping => Sql::Rejecting,
+            Run::Running if self.is_closed_and_moving(n) => Sql::Rejecting,
+            Run::Running if node.pg.silent_until > self.now || node.logins_refused > 0 => {
+                Sql::Silent
+            }
+            Run::Running if self.timeline_of(n).is_none() => Sql::Silent,
+            Run::Running => Sql::Sample(Box::new(self.sample(n))),
+        };
+        (process, sql)
+    }
+
     fn control(&self, n: usize) -> ControlData {
         let disk = &self.nodes[n].disk;
         let clean = disk.state == ControlState::ShutDown;
+        let readable = self.nodes[n].wal_unreadable == 0;
         let standby = matches!(
             disk.state,
             ControlState::InArchiveRecovery | ControlState::ShutDownInRecovery
@@ -109,16 +122,42 @@ impl World {
             timeline: Timeline(disk.ckpt_tli),
             checkpoint: Lsn(disk.ckpt),
             redo: Lsn(disk.ckpt),
-            checkpoint_end: clean.then_some(Lsn(disk.flush)),
+            checkpoint_end: (clean && readable).then_some(Lsn(disk.flush)),
             min_recovery_end: Lsn(min_recovery_end),
             min_recovery_timeline: Timeline(min_recovery_timeline),
             wal_ends_at_minimum: standby
+                && readable
                 && disk.flush <= min_recovery_end
                 && !self.has(Mutation::WalEndUnread),
-            wal_ends_by: (!standby && !self.nodes[n].pg.lives()).then_some(Lsn(disk.flush)),
+            wal_ends_by: (!standby && (clean || readable) && !self.nodes[n].pg.lives())
+                .then_some(Lsn(disk.flush)),
             is_backup: false,
             rewindable: true,
         }
+    }
+
+    /// The timeline that the agent finds. For a standby without a WAL receiver it must read `pg_wal`.
+    pub fn timeline_of(&self, n: usize) -> Option<Timeline> {
+        let node = &self.nodes[n];
+        if node.wal_unreadable == 0 || !node.pg.in_recovery || node.pg.conn.is_some() {
+            return Some(Timeline(self.branches[node.disk.branch].tli));
+        }
+        self.has(Mutation::TimelineGuessed)
+            .then_some(Timeline(node.disk.ckpt_tli))
+    }
+
+    /// See [`Lineage::lacks_checkpoint`](proto::core::seen::Lineage::lacks_checkpoint).
+    pub fn checkpoint_unknown_to(&self, n: usize, source: usize) -> Option<Lsn> {
+        let (ours, theirs) = (&self.nodes[n].disk, &self.nodes[source].disk);
+        let is_own = ours.dir == DataDir::Initialised
+            && (ours.state.is_of_a_primary() || ours.was_tried)
+            && ours.ckpt_tli == self.branches[theirs.branch].tli
+            && self.nodes[source].pg.writable()
+            && !self.has(Mutation::TriedBackupTrusted);
+        let end = ours.ckpt + RECORD;
+        let is_lacking =
+            is_own && !self.node_holds(source, (self.branch_at(ours.branch, end), end));
+        is_lacking.then_some(Lsn(ours.ckpt))
     }
 
     /// Whether the standby still replays the WAL that it had at its start, and so reports too low a position.
@@ -154,7 +193,7 @@ impl World {
         };
         SqlSample {
             in_recovery: pg.in_recovery,
-            timeline: Some(tli),
+            timeline: self.timeline_of(n),
             flush_lsn: Lsn(primary),
             receive_lsn: Lsn(standby),
             replay_lsn: Lsn(if pg.in_recovery { disk.replay } else { 0 }),

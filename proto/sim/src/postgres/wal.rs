@@ -32,6 +32,14 @@ impl World {
         }
     }
 
+    /// The branch, among this one and its ancestors, on which the WAL that ends at `lsn` was written.
+    pub fn branch_at(&self, branch: usize, lsn: u64) -> usize {
+        match self.branches[branch].parent {
+            Some((parent, switch)) if lsn <= switch => self.branch_at(parent, lsn),
+            _ => branch,
+        }
+    }
+
     pub fn node_holds(&self, n: usize, place: (usize, u64)) -> bool {
         let disk = &self.nodes[n].disk;
         disk.dir == DataDir::Initialised && self.holds(disk.branch, disk.flush, place)

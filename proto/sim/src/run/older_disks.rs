@@ -21,7 +21,30 @@ const NEED_CURRENT_DISKS: [Kind; 9] = [
 
 impl Plan {
     pub fn has_older_disks(&self) -> bool {
-        self.has(Kind::OlderDisk) || self.has(Kind::OlderData)
+        self.has(Kind::OlderDisk) || self.has(Kind::OlderData) || self.has(Kind::TriedBackup)
+    }
+
+    /// In one of `one_in` plans, a member first returns with a backup that an operator has tried. The other faults come
+    /// when it has met the leader, because nothing else shows what its data is (`docs/explanation/guarantees.md`).
+    pub fn with_tried_backup(mut self, one_in: u64) -> Self {
+        let rng = &mut fastrand::Rng::with_seed(self.seed ^ 0x7e57);
+        let is_excluded = self.birth
+            || self.has_older_disks()
+            || self.shape.is_standby_cluster()
+            || NEED_CURRENT_DISKS.iter().any(|kind| self.has(*kind));
+        if one_in == 0 || rng.u64(0..one_in) > 0 || is_excluded {
+            return self;
+        }
+        let age = rng.u64(100..20_000) * MS;
+        self.faults
+            .iter_mut()
+            .for_each(|fault| fault.at += age + 5 * SEC);
+        self.faults.push(Fault {
+            lasts: age,
+            primary: false,
+            ..Fault::random(rng, Kind::TriedBackup, self.shape.nodes, 0)
+        });
+        self
     }
 
     /// Reverts the disk of one member, or of all, in one of `one_in` plans.

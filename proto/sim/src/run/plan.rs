@@ -279,7 +279,9 @@ fn rules_out(one: Kind, other: Kind) -> bool {
 fn fits(kind: Kind, shape: &Shape) -> bool {
     match kind {
         // These are added to a finished plan: see `with_older_disks`.
-        Kind::OlderDisk | Kind::OlderData | Kind::StartedByHand => false,
+        Kind::OlderDisk | Kind::OlderData | Kind::StartedByHand | Kind::TriedBackup => false,
+        // See `with_failed_measurements`.
+        Kind::WalUnreadable | Kind::ControlUnreadable | Kind::Unguarded => false,
         Kind::RemoteLost | Kind::ClusterPromoted => shape.is_standby_cluster(),
         // The simulated operator repairs these faults only in a cluster that has a primary.
         Kind::EtcdWiped | Kind::EtcdRestored | Kind::PromotedByHand | Kind::SyncMode

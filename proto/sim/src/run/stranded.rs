@@ -100,8 +100,9 @@ impl World {
             config: self.config.clone(),
             ..Facts::default()
         };
-        let replaying = (0..self.nodes.len()).filter(|n| self.says_too_little(*n));
-        facts.heard.replaying = replaying.map(|n| self.names[n].clone()).collect();
+        for n in (0..self.nodes.len()).filter(|n| self.answers_rest(*n)) {
+            facts.heard.note(&self.names[n], &self.status_of(n));
+        }
         WayOut::of(&facts).filter(|_| self.primary().is_none())
     }
 }

@@ -11,7 +11,6 @@ use proto::core::judge::transactions;
 use proto::core::seen::{Task, TaskResult, Upstream};
 use proto::dcs::CutOffRecord;
 use proto::ids::Epoch;
-use proto::wal::Timeline;
 
 impl World {
     pub fn cut_off(&mut self, n: usize, epoch: Epoch) {
@@ -50,12 +49,16 @@ impl World {
             }
             return self.agent_after(n, 100 * MS, ToAgent::Cut { epoch });
         }
+        let Some(timeline) = self.timeline_of(n) else {
+            let unknown = TaskResult::Failed("cannot read the timeline from pg_wal".into());
+            return self.task_done(n, Task::CutOff, unknown, None);
+        };
         let disk = &self.nodes[n].disk;
         let cut_off = CutOffRecord {
             v: proto::dcs::RECORD_VERSION,
             epoch: Epoch(epoch),
             wal_epoch: disk.wal_epoch,
-            timeline: Timeline(self.branches[disk.branch].tli),
+            timeline,
             lsn: self.position(n),
             backlog: disk.flush.saturating_sub(disk.replay),
         };

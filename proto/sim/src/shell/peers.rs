@@ -5,8 +5,9 @@ use super::super::mutation::Mutation;
 use super::super::network::{Plane, Responder};
 use super::super::world::{Ev, ToAgent, World};
 use super::{Agent, Asking, api_url, conn_url, index_of};
+use proto::core::judge::status;
 use proto::core::seen::{
-    FailsafeCaller, Host, Lineage, PeerAnswer, PeerStatus, RESPONSE_LIMIT, Sql, StoredGrant, Task,
+    FailsafeCaller, Host, Lineage, PeerAnswer, PeerStatus, RESPONSE_LIMIT, StoredGrant, Task,
     TaskResult, Upstream,
 };
 use proto::fence::Moment;
@@ -134,49 +135,28 @@ impl World {
         self.result_arrives(n, ask, to, None, host);
     }
 
-    pub(super) fn status_of(&self, n: usize) -> PeerStatus {
+    pub fn status_of(&self, n: usize) -> PeerStatus {
         let Some(agent) = &self.nodes[n].agent else {
             return PeerStatus::default();
         };
-        let tags = agent.s.tags.published();
-        let until = agent.standing.as_ref().and_then(|s| s.lease_until);
-        let lease_left = until.map(|until| self.local(n).until(until));
-        let epoch = agent.standing.as_ref().map(|s| s.epoch);
-        let epoch = epoch.filter(|_| !self.has(Mutation::EpochUntold));
-        let epoch = epoch.unwrap_or_default();
-        let etcd_outdated = agent.standing.as_ref().is_some_and(|s| s.etcd_outdated);
-        match &agent.o.postgres.sql {
-            Sql::Sample(sample) => PeerStatus {
-                is_primary: !sample.in_recovery,
-                position: proto::core::judge::lag::position(sample),
-                lower_bound: sample.lower_bound,
-                locked_out: sample.locked_out,
-                backlog: proto::core::judge::lag::backlog(sample),
-                etcd_outdated,
-                reaches_etcd: agent.o.dcs.confirmed,
-                by_hand: agent.standing.as_ref().is_some_and(|s| s.by_hand),
-                timeline: sample.timeline,
-                tags,
-                streaming: sample.receiver.is_some(),
-                age: self.local(n).since(agent.o.postgres.sql_at),
-                epoch,
-                lease_left,
-                ..PeerStatus::default()
-            },
-            _ => PeerStatus {
+        let Some(standing) = &agent.standing else {
+            return PeerStatus {
                 agent_only: true,
-                etcd_outdated,
-                reaches_etcd: agent.o.dcs.confirmed,
-                starting: agent
-                    .standing
-                    .as_ref()
-                    .is_some_and(|s| s.state == proto::dcs::PgState::Starting),
-                epoch,
-                lease_left,
-                tags,
                 ..PeerStatus::default()
-            },
+            };
+        };
+        let mut status = standing.status(&agent.o, &agent.s);
+        if self.has(Mutation::EpochUntold) {
+            status.epoch = Default::default();
         }
+        let now = self.local(n);
+        status::timed(
+            status,
+            agent.o.postgres.sql_at,
+            standing.lease_until,
+            now,
+            now,
+        )
     }
 
     pub fn peer_answered(&mut self, n: usize, ask: u64, to: usize, status: PeerStatus) {
@@ -380,6 +360,7 @@ impl World {
             is_primary: !self.nodes[source].pg.in_recovery,
             system_id: SystemId(disk.system),
             history: self.history(disk.branch),
+            lacks_checkpoint: self.checkpoint_unknown_to(n, source),
         };
         self.agent_after(n, wait, ToAgent::Lineage(Ok(Box::new(lineage))));
     }

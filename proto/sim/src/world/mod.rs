@@ -58,6 +58,9 @@ pub struct Node {
     pub past: Option<(Rc<Snapshot>, usize)>,
     /// The data directory is not mounted, or not readable.
     pub hidden: u32,
+    /// The agent cannot read these files, although PostgreSQL can.
+    pub wal_unreadable: u32,
+    pub control_unreadable: u32,
     pub watchdog_failed: u32,
     /// Promotions that `pre_promote` will refuse.
     pub refuse_promotions: u32,
@@ -116,6 +119,8 @@ impl Node {
             stale_lessor: 0,
             past: None,
             hidden: 0,
+            wal_unreadable: 0,
+            control_unreadable: 0,
             watchdog_failed: 0,
             refuse_promotions: 0,
             script_fails: 0,

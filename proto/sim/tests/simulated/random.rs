@@ -7,6 +7,7 @@
 //! `SIM_EACH=1` prints the primary stops and failovers of each schedule. `SIM_DEFECT=words` replaces the random faults
 //! by those of a known defect. `SIM_STEP=k` runs only every k-th seed. `SIM_LIKE=n` gives every schedule the faults of
 //! seed n, so that only the timing varies. `SIM_OLDER_DISKS=k` reverts disks in one of k schedules, or with 0 in none.
+//! `SIM_TRIED_BACKUPS=k` and `SIM_MEASUREMENTS=k` do the same for backups that were tried, and for measurements that fail.
 
 use sim::effort::{is_quick, number, threads};
 use sim::mutation::Mutation;
@@ -21,6 +22,8 @@ const DEFAULT_RUNS: u64 = 2_000;
 const QUICK_RUNS: u64 = 200;
 
 const OLDER_DISKS_ONE_IN: u64 = 6;
+const TRIED_BACKUPS_ONE_IN: u64 = 12;
+const MEASUREMENTS_ONE_IN: u64 = 6;
 
 /// Enough to reach every rule.
 const LONG_RUNS: u64 = 200_000;
@@ -119,6 +122,8 @@ fn plan_of(seed: u64) -> Plan {
         mutation,
         ..Plan::of_seed(number("SIM_LIKE").unwrap_or(seed))
             .with_older_disks(number("SIM_OLDER_DISKS").unwrap_or(OLDER_DISKS_ONE_IN))
+            .with_tried_backup(number("SIM_TRIED_BACKUPS").unwrap_or(TRIED_BACKUPS_ONE_IN))
+            .with_failed_measurements(number("SIM_MEASUREMENTS").unwrap_or(MEASUREMENTS_ONE_IN))
     }
 }
 

@@ -54,7 +54,9 @@ fn a_busy_checkpointer_of_the_candidate_delays_no_commit() {
     for (nodes, sync) in [(2, "off"), (2, "on"), (3, "on"), (3, "quorum")] {
         let mut faults = vec![(PowerLoss, 0, 1_000, LONG)];
         faults.extend((1..nodes).map(|standby| (SlowReload, standby, 0, LONG)));
-        with_seeds(3, plan(nodes, sync, &faults), |run| run.pause < 15 * SEC);
+        // With asynchronous commits, the silent leader first gets 20 s.
+        let limit = if sync == "off" { 25 * SEC } else { 15 * SEC };
+        with_seeds(3, plan(nodes, sync, &faults), |run| run.pause < limit);
     }
 }
 

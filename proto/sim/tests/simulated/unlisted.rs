@@ -101,9 +101,9 @@ fn a_leader_that_was_shut_down_leads_again_under_a_new_name() {
 #[test]
 fn an_operator_promotes_a_lost_leader_under_a_new_name_if_the_other_member_has_diverged() {
     let faults = [
-        (Isolate, 0, 0, 60_000),
-        (Isolate, 1, 15_000, 45_000),
-        (Renamed, 1, 30_000, 60_000),
+        (Isolate, 0, 0, 75_000),
+        (Isolate, 1, 30_000, 45_000),
+        (Renamed, 1, 45_000, 60_000),
     ];
     with_seeds(
         5,

@@ -133,15 +133,15 @@ fn read<T: Readable>(
 macro_rules! settings {
     ($(#[$about:meta])* $name:ident {
         $(#[doc = $meaning:literal] $field:ident: $kind:ty = $default:expr $(=> $shown:literal)?,)+
-    } $(#[doc = $why:literal] $derived:ident: $derived_kind:ty)?) => {
+    } $(#[doc = $why:literal] $derived:ident: $derived_kind:ty,)*) => {
         $(#[$about])*
         #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
         #[serde(default)]
-        pub struct $name { $(#[doc = $meaning] pub $field: $kind,)+ $(#[doc = $why] pub $derived: $derived_kind,)? }
+        pub struct $name { $(#[doc = $meaning] pub $field: $kind,)+ $(#[doc = $why] pub $derived: $derived_kind,)* }
 
         impl Default for $name {
             fn default() -> Self {
-                Self { $($field: $default,)+ $($derived: Default::default(),)? }
+                Self { $($field: $default,)+ $($derived: Default::default(),)* }
             }
         }
 
@@ -156,7 +156,7 @@ macro_rules! settings {
 
             #[allow(dead_code, reason = "the local section is read through serde instead")]
             fn read(section: &Map<String, Value>, otherwise: &Self, notes: &mut Vec<String>) -> Self {
-                Self { $($field: read(section, stringify!($field), otherwise.$field, notes),)+ $($derived: otherwise.$derived,)? }
+                Self { $($field: read(section, stringify!($field), otherwise.$field, notes),)+ $($derived: otherwise.$derived,)* }
             }
         }
     };
@@ -166,7 +166,7 @@ settings! {
     /// The dynamic `garden` section: the lease and failover settings of a cluster in which every member runs
     /// garden-agent. The times must satisfy `wait_ms > (lease_ms + fence_ms) * 1.001 / 0.999`.
     NativeConfig {
-        /// A shorter stall of the leader or of its network has no effect. From 1s to 5min. Determines the settings that end in `_ms`, unless `profile` is set.
+        /// A shorter stall of the leader or of its network has no effect. From 1s to 5min. Determines the settings that end in `_ms`, unless `profile` is set. Once it is set, it also applies to a silent leader with asynchronous commits, which otherwise gets `ttl - loop_wait`.
         patience: Millis = Millis(4000) => "4s",
         /// A healthy standby takes over from a primary that has been unable to write or to accept sessions for this long. 0 switches that off.
         primary_stall_timeout: Millis = Millis(30_000) => "ttl",
@@ -202,7 +202,9 @@ settings! {
         lost_wal_keep_days: u64 = 7,
     }
     /// Neither a profile nor a time is configured, so the times are derived from `patience` and the lease can grow.
-    adaptive: bool
+    adaptive: bool,
+    /// Nor is `patience` configured, so a silent leader with asynchronous commits gets as long as with Patroni.
+    default_timing: bool,
 }
 
 settings! {
@@ -301,6 +303,7 @@ impl NativeConfig {
                     renew_ms: safe.renew_ms,
                     suspect_ms: safe.suspect_ms,
                     adaptive: false,
+                    default_timing: false,
                     ..read
                 }
             }
@@ -327,6 +330,10 @@ impl NativeConfig {
             // before the leader's next heartbeat.
             suspect_ms: patience.0 + DOUBT_MS * 5 / 12,
             adaptive,
+            default_timing: adaptive
+                && !map
+                    .get("patience")
+                    .is_some_and(|value| Millis::is_within(value, PATIENCE_LIMITS)),
             ..default
         }
     }

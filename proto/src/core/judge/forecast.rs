@@ -1,20 +1,20 @@
 //! Predicts from the keys in etcd which member would take over if the leader failed now. This is for display;
 //! [`super::election`] makes the real decision.
 
-use super::election::{self, Race, Verdict};
+use super::election::{self, Obstacle, Race, Verdict};
 use crate::config::{ClusterConfig, Tags};
 use crate::core::seen::{LastLocked, PeerAnswer, PeerStatus};
 use crate::dcs::{ClusterView, MemberRecord};
 use crate::ids::MemberName;
 use crate::time::MonoTime;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-/// What each running standby would decide if the leader were gone. `unfit`: members that require a
-/// watchdog and have none.
+/// What each running standby would decide if the leader were gone. `unfit`: the obstacles that the members
+/// have reported.
 pub fn without_leader(
     view: &ClusterView,
     config: &ClusterConfig,
-    unfit: &BTreeSet<MemberName>,
+    unfit: &BTreeMap<MemberName, Vec<Obstacle>>,
 ) -> BTreeMap<MemberName, Verdict> {
     let leader = view.leader_name();
     let standbys: BTreeMap<&MemberName, &MemberRecord> = view
@@ -25,7 +25,12 @@ pub fn without_leader(
         .collect();
     let answers: BTreeMap<MemberName, PeerAnswer> = standbys
         .iter()
-        .map(|(name, record)| ((*name).clone(), answer(record, unfit.contains(*name))))
+        .map(|(name, record)| {
+            (
+                (*name).clone(),
+                answer(record, unfit.get(*name).map_or(&[], Vec::as_slice)),
+            )
+        })
         .collect();
     let last = LastLocked {
         leader: leader.cloned(),
@@ -57,13 +62,15 @@ pub fn without_leader(
 }
 
 /// Builds from a member key the status response that the member would give.
-fn answer(record: &MemberRecord, watchdog_failed: bool) -> PeerAnswer {
+fn answer(record: &MemberRecord, obstacles: &[Obstacle]) -> PeerAnswer {
     let status = PeerStatus {
         is_primary: matches!(record.role.as_deref(), Some("primary" | "master")),
         position: record.position().unwrap_or_default(),
         timeline: record.timeline,
         tags: record.tags.clone(),
-        watchdog_failed,
+        watchdog_failed: obstacles.contains(&Obstacle::CannotFence),
+        locked_out: obstacles.contains(&Obstacle::LockedOut),
+        forked: obstacles.contains(&Obstacle::Forked),
         ..PeerStatus::default()
     };
     PeerAnswer {
@@ -114,7 +121,7 @@ mod tests {
             put(key, value.to_string());
         }
         let config = ClusterConfig::parse(config.as_object().expect("an object"));
-        let found = without_leader(&ClusterView::read(&snapshot), &config, &BTreeSet::new());
+        let found = without_leader(&ClusterView::read(&snapshot), &config, &BTreeMap::new());
         assert!(!found.contains_key(&"a".into()));
         ["b", "c"].map(|name| found.get(&name.into()).cloned())
     }

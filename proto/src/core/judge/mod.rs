@@ -20,6 +20,7 @@ pub mod quorum;
 pub mod remedy;
 pub mod slots;
 pub mod standby_names;
+pub mod status;
 pub mod sync;
 pub mod tenure;
 pub mod transactions;

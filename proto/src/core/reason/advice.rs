@@ -187,7 +187,7 @@ mod tests {
         "clone", "recopy", "recover-primary", "crash-ask", "crash-failover", "start-for-promotion",
         "start-standby", "start-alone", "starting", "leading", "inherit",
         "arm-first", "promote", "prepare-promotion", "promotion-pending", "releasing",
-        "handover-prepare", "handover-stop", "handover-wait", "handover-kill", "lost-lock", "no-lock",
+        "handover-prepare", "handover-stop", "handover-wait", "handover-kill", "lost-lock", "no-lock", "unguarded",
         "restart", "race-ask", "race-claim", "race-candidate", "race-leave",
         "race-backoff", "following", "change-upstream", "restart-timeline", "copy-slots", "check-lineage",
         "rewind", "wait-checkpoint", "copy-anew", "reinitialize", "standby-leading",

@@ -152,6 +152,7 @@ fn published(cx: &mut Context, goal: LeaseGoal) -> Standing {
         archive_off: cx.archive_off,
         etcd_outdated: cx.memory.etcd.is_outdated(),
         by_hand: by_hand::applies(cx),
+        forked: older_data::is_forked(cx),
         remember: remember::to_store(cx),
         goal,
     }

@@ -10,8 +10,8 @@ use crate::core::judge::transactions;
 use crate::core::reason::Reason;
 use crate::core::rules::steps::upstream::Source;
 use crate::core::seen::{DISK_SILENT, Job, Process, StopReason, Task, TaskResult};
-use crate::dcs::Initialize;
 use crate::dcs::txn::TxnOutcome;
+use crate::dcs::{ClusterView, Initialize};
 use crate::ids::{LeaseId, MemberName, SystemId};
 use std::time::Duration;
 
@@ -66,18 +66,22 @@ pub fn decide(cx: &mut Context) -> Reason {
     }
 }
 
+/// Whether the cluster is or was seen running. etcd has then merely lost its keys, and no member may bootstrap another
+/// (guarantees S22, S23).
+fn lives(cx: &Context, view: &ClusterView) -> bool {
+    let mut others = view
+        .members
+        .iter()
+        .filter(|(name, _)| **name != cx.settings.me);
+    cx.memory.last_locked.is_some() || others.any(|(_, member)| member.record.timeline.is_some())
+}
+
 fn nobody_leads(cx: &mut Context) -> Reason {
     let Some(view) = cx.view() else {
         return Reason::WaitLeader;
     };
-    // If the cluster is or was seen running, etcd has merely lost its keys, so do not bootstrap
-    // again (guarantees S22, S23).
-    let lives = cx.memory.last_locked.is_some()
-        || view
-            .members
-            .iter()
-            .any(|(name, m)| *name != cx.settings.me && m.record.timeline.is_some());
-    let may_bootstrap = cx.settings.can_bootstrap && !cx.settings.tags.nofailover() && !lives;
+    let may_bootstrap =
+        cx.settings.can_bootstrap && !cx.settings.tags.nofailover() && !lives(cx, view);
     match &view.initialize {
         None if may_bootstrap => {
             cx.write(Task::Initialize, transactions::claim_initialize());
@@ -300,6 +304,18 @@ pub fn finish_bootstrap(cx: &mut Context) -> Reason {
     if matches!(view.initialize, Some(Initialize::Bootstrapping(lease)) if lease != session.id) {
         // Another member holds `/initialize`. Wait until it has created the cluster or its lease has expired.
         return Reason::FinishBootstrap;
+    }
+    if lives(cx, view) {
+        // A member with data has reached etcd since our claim. Without the marker, our write may yet be committed.
+        if view.initialize == Some(Initialize::Bootstrapping(session.id)) {
+            cx.write(Task::Initialize, transactions::give_up_initialize(session));
+        }
+        if marked {
+            cx.start(Job::SetAside { system: None });
+        }
+        return Reason::BootstrapFailed {
+            why: "another member has the data of an existing cluster".into(),
+        };
     }
     if marked {
         // Guarantee S7: a directory with the bootstrap marker may be discarded, so remove the

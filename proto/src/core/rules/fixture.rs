@@ -119,6 +119,7 @@ fn running_primary(sample: SqlSample) -> LocalPostgres {
             system_id: SystemId(SYSTEM),
             state: ControlState::InProduction,
             timeline: Timeline(1),
+            wal_ends_by: Some(Lsn(u64::MAX)),
             ..ControlData::default()
         }),
         major_version: 15,

@@ -46,7 +46,8 @@ pub struct Observation {
     /// The last heartbeat from each member that sends them. It is removed when the connection closes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub heartbeats: BTreeMap<MemberName, HeartbeatSeen>,
-    /// The system identifier and timeline history last read from the leader's PostgreSQL.
+    /// The system identifier and timeline history last read from the leader's PostgreSQL. Unknown if `None` or old:
+    /// nothing is rewound or removed, and no standby connects to a new leader.
     pub lineage: Option<Lineage>,
     /// What operators asked this member for.
     #[serde(rename = "wishes")]
@@ -335,6 +336,10 @@ pub struct Lineage {
     pub system_id: SystemId,
     /// The leader's timeline and ancestors.
     pub history: TimelineHistory,
+    /// The position of the local data's last checkpoint, if that is on the server's timeline and known not to be in
+    /// its WAL. Safe bound for a removal: `None` if that WAL cannot be read. Only the histories are then compared.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lacks_checkpoint: Option<Lsn>,
 }
 
 /// A primary that cannot reach etcd and has asked this member not to take over (a failsafe grant).

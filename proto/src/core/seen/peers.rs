@@ -15,7 +15,7 @@ pub const RESPONSE_LIMIT: Duration = Duration::from_secs(2);
 pub struct PeerAnswer {
     /// When the request was sent.
     pub asked_at: MonoTime,
-    /// The response; `None` after a failure or timeout.
+    /// The response; `None` after a failure or timeout, or if another member has responded. Unknown: no vote.
     pub status: Option<PeerStatus>,
     /// The result of the connection attempt, if there was no response.
     #[serde(default)]
@@ -40,7 +40,8 @@ pub struct PeerAnswer {
 /// What a connection to the REST port shows of a member that does not answer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Host {
-    /// No response: the machine or the network may be down or stalled.
+    /// No response: the machine or the network may be down or stalled. Unknown, like any other failure, including a
+    /// refusal at an address that DNS has not confirmed.
     #[default]
     Silent,
     /// The machine runs and refuses the connection, so the agent is dead.
@@ -72,12 +73,16 @@ pub struct PeerStatus {
     /// The peer's PostgreSQL rejects the login of its agent, so it cannot be promoted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub locked_out: bool,
+    /// The peer has run as a primary on older data, so its position says nothing about the cluster's WAL.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub forked: bool,
     /// The peer receives WAL from its primary right now.
     pub streaming: bool,
     /// The remaining time of the peer's lease. Only a garden-agent leader reports it.
     #[serde(default)]
     pub lease_left: Option<Duration>,
-    /// The agent answered, but its PostgreSQL did not: the member is alive, but cannot vote.
+    /// The agent answered, but its PostgreSQL did not, or the response cannot be parsed. Unknown: the member is alive,
+    /// but cannot vote.
     pub agent_only: bool,
     /// The age of the position when it was reported. Zero for Patroni, which queries PostgreSQL for each request.
     #[serde(default)]

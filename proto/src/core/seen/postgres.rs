@@ -1,4 +1,7 @@
 //! What a member sees of its own PostgreSQL: data directory, processes, answers, control file, configuration.
+//!
+//! Each input of an election, a fence, a rewind or a removal is *known*, a *safe bound*, or *unknown*. Its comment says
+//! which it is when the measurement fails. No other value is ever put in the place of one that is unknown.
 
 use super::{Leftover, LeftoverKind, Upstream};
 use crate::ids::{Epoch, SystemId};
@@ -78,7 +81,7 @@ pub const DISK_SILENT: &str = "the disk does not answer";
 /// The postmaster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Process {
-    /// Not checked yet.
+    /// Not checked yet, or the disk does not respond. Nothing is started, released or removed.
     #[default]
     Unknown,
     /// Neither a postmaster nor any of its child processes is running.
@@ -103,7 +106,8 @@ pub enum Sql {
     Refused,
     /// The server accepts a connection and says that it is starting up or shutting down.
     Rejecting,
-    /// The server accepted the connection, but did not answer in time or has no connection left. Counts as alive.
+    /// The server accepted the connection, but did not answer in time or has no connection left. Or a part of the
+    /// sample could not be measured. Unknown: the server may accept writes, and has neither a position nor a vote.
     Silent,
     /// The monitoring query succeeded, or the disk shows the state of a [closed](SqlSample::closed) standby.
     Sample(Box<SqlSample>),
@@ -114,8 +118,8 @@ pub enum Sql {
 pub struct SqlSample {
     /// `pg_is_in_recovery()`.
     pub in_recovery: bool,
-    /// The current timeline. On a standby it comes from the WAL receiver, else from the last checkpoint or
-    /// `IDENTIFY_SYSTEM`.
+    /// The current timeline. On a standby it comes from the WAL receiver, else from the files in `pg_wal`. Known: if
+    /// they cannot be read, there is no sample.
     pub timeline: Option<Timeline>,
     /// On a primary, the flushed WAL position.
     pub flush_lsn: Lsn,
@@ -124,7 +128,7 @@ pub struct SqlSample {
     /// On a standby, the replayed WAL position.
     pub replay_lsn: Lsn,
     /// The standby is still replaying its local WAL after a start, so `receive_lsn` and `replay_lsn` are only lower
-    /// bounds. No WAL receiver runs yet.
+    /// bounds. No WAL receiver runs yet. Also set while the end cannot be proved; a lower bound gives no vote.
     #[serde(default)]
     pub lower_bound: bool,
     /// The standby is consistent and waits for WAL, but accepts no connection. The sample was then read from the disk
@@ -276,21 +280,25 @@ pub struct ControlData {
     /// `Latest checkpoint's REDO location`.
     pub redo: Lsn,
     /// End of the latest checkpoint record, which for a clean shutdown is the end of WAL. Read with
-    /// `pg_waldump`; `None` when that did not work.
+    /// `pg_waldump`; `None` when that did not work. Unknown: no final position is published, and the server is compared
+    /// with the leader after its start.
     pub checkpoint_end: Option<Lsn>,
     /// `Minimum recovery ending location`.
     pub min_recovery_end: Lsn,
     /// `Min recovery ending loc's timeline`.
     pub min_recovery_timeline: Timeline,
     /// Whether a standby's WAL ends at the minimum recovery point, as after a rewind. It is read from the WAL while the
-    /// server is stopped or starting; during a start it may be outdated.
+    /// server is stopped or starting; during a start it may be outdated. Safe bound: `false` if the WAL cannot be read, so
+    /// that the server starts without an upstream.
     #[serde(default)]
     pub wal_ends_at_minimum: bool,
     /// An upper bound for the end of the WAL in `pg_wal`. It is read for a stopped primary, and for a base backup that is
-    /// stopped or starting. `None` otherwise, or if the WAL cannot be read.
+    /// stopped or starting. `None` otherwise, or if the WAL cannot be read. Unknown: the server is not started as a
+    /// primary, but recovers and is promoted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wal_ends_by: Option<Lsn>,
-    /// The directory is a base backup whose recovery has not reached the end of the backup yet.
+    /// The directory is a base backup whose recovery has not reached the end of the backup yet. Safe bound: `false` if
+    /// that cannot be read, so that the server starts without an upstream.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_backup: bool,
     /// `wal_log_hints setting` is on, or data pages have checksums: `pg_rewind` can work.
@@ -348,7 +356,8 @@ pub struct LocalPostgres {
     pub sql: Sql,
     /// When `sql` was taken; zero before the first check.
     pub sql_at: MonoTime,
-    /// The control file; kept current while PostgreSQL is down.
+    /// The control file; kept current while PostgreSQL is down. Unknown if `None`: the server is started only in
+    /// recovery, and is not rewound. While it runs, the file may be outdated, which makes its positions lower bounds.
     pub control: Option<ControlData>,
     /// `standby.signal` or `recovery.signal` exists.
     pub signal_file: bool,
@@ -358,13 +367,19 @@ pub struct LocalPostgres {
     pub conf: Option<AppliedConf>,
     /// `<timeline>.history` files that exist locally: the newest one, parsed, and its time as ISO text.
     pub history: Option<(TimelineHistory, String)>,
+    /// `history` could not be read. Unknown: the server is neither connected to a new leader nor found to have diverged
+    /// by its history.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub history_unknown: bool,
     /// Stored on disk: this standby must not stream from the leader of this or an earlier epoch
-    /// (guarantee S19).
+    /// (guarantee S19). Safe bound: [`Epoch::UNKNOWN`], which forbids every leader, if the file cannot be read.
     #[serde(rename = "promised")]
     pub cut_off_epoch: Option<Epoch>,
-    /// The epoch of the leader that wrote the newest received WAL, stored on disk.
+    /// The epoch of the leader that wrote the newest received WAL, stored on disk. Safe bound: zero, which gives no
+    /// vote in a quorum failover, if the file cannot be read.
     pub wal_epoch: Epoch,
-    /// The last epoch in which this server was the primary, stored on disk.
+    /// The last epoch in which this server was the primary, stored on disk. Safe bound: `None`, which proves no
+    /// leadership, if the file cannot be read.
     #[serde(default)]
     pub led: Option<Led>,
     /// This member's last agreement not to take over (a failsafe grant), stored on disk.
@@ -392,6 +407,7 @@ impl LocalPostgres {
 }
 
 /// Checks of a running PostgreSQL that its monitoring query cannot make. All `None`: nothing is wrong.
+/// Safe bound: a check that cannot be made reports nothing, so it never causes a failover.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Health {
     /// Since when a test write to PostgreSQL's disks has been hanging or failing.

@@ -261,6 +261,7 @@ mod tests {
         let good = Lineage {
             leader: "b".into(),
             at: MonoTime(0),
+            lacks_checkpoint: None,
             is_primary: true,
             system_id: SystemId(7),
             history: TimelineHistory::first(),

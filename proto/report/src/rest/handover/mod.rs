@@ -2,8 +2,8 @@
 //! `patronictl` and scripts compare the texts.
 
 use super::requests::{Reply, Scheduled, schedule};
-use proto::config::{ClusterConfig, SyncMode, Tags};
-use proto::core::judge::failsafe;
+use proto::config::{ClusterConfig, SyncMode};
+use proto::core::judge::{election, failsafe};
 use proto::core::seen::PeerAnswer;
 use proto::dcs::{ClusterView, FailoverRecord};
 use proto::ids::{MemberName, Revision};
@@ -220,8 +220,8 @@ impl HandoverRequest {
             .values()
             .filter_map(|answer| answer.status.as_ref())
             .any(|status| {
-                let limited = Tags(status.tags.clone()).nofailover() || status.watchdog_failed;
-                !status.agent_only && !status.locked_out && !limited
+                election::accepts_failover(status)
+                    && (self.kind == HandoverKind::Failover || election::is_candidate(status))
             });
         if good {
             return Ok(());

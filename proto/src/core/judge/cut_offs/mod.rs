@@ -21,11 +21,8 @@ pub fn not_applicable(view: &ClusterView, s: &Settings) -> Option<&'static str> 
 
 /// Why quorum failover would not apply even if commits were synchronous.
 pub fn impossible(view: &ClusterView, config: &ClusterConfig) -> Option<&'static str> {
-    if !config.native.quorum_failover {
-        return Some("garden.quorum_failover is off");
-    }
-    if !config.primary_race_backoff.is_zero() {
-        return Some("primary_race_backoff gives the old primary time to come back");
+    if let Some(why) = config.without_quorum_failover() {
+        return Some(why);
     }
     if !tenure::is_native(view) {
         return Some("the cluster leads by /leader, since a member is not of our kind");

@@ -1,6 +1,9 @@
 //! Whether a leader may step down, and in whose favour.
 
-use super::{all_ours, is_final, lag, needs_votes, preference, responded, site_of, sync_active};
+use super::{
+    Obstacle, all_ours, is_final, lag, needs_votes, obstacles, preference, responded, site_of,
+    sync_active,
+};
 use crate::config::{ClusterConfig, Tags};
 use crate::core::judge::remedy::divergence;
 use crate::core::seen::PeerAnswer;
@@ -55,6 +58,8 @@ pub enum Unfit {
     Unreachable,
     /// The member's watchdog is required and unusable.
     Watchdog,
+    /// The member has run as a primary on older data.
+    Forked,
     /// The member is behind by this many bytes.
     Behind(u64),
     /// The member is on an older timeline than the cluster.
@@ -71,6 +76,7 @@ impl std::fmt::Display for Unfit {
             Self::NotSynchronous => f.write_str("is not a synchronous standby"),
             Self::Unreachable => f.write_str("does not answer"),
             Self::Watchdog => f.write_str("cannot fence (watchdog or guardian)"),
+            Self::Forked => f.write_str("has run as a primary on older data"),
             Self::Behind(bytes) => write!(
                 f,
                 "is {} MB behind, more than maximum_lag_on_failover allows",
@@ -185,14 +191,17 @@ fn unfit(question: &Handover<'_>, name: &MemberName) -> Option<Unfit> {
     let Some(status) = question.answers.get(name).and_then(|a| a.status.as_ref()) else {
         return Some(Unfit::Unreachable);
     };
-    if status.agent_only || status.locked_out {
+    if status.agent_only {
         return Some(Unfit::Unreachable);
     }
-    if Tags(status.tags.clone()).nofailover() {
-        return Some(Unfit::NoFailover);
-    }
-    if status.watchdog_failed {
-        return Some(Unfit::Watchdog);
+    // A leader that still runs has the better data, so even a failover does not choose a forked member.
+    if let Some(obstacle) = obstacles(status).next() {
+        return Some(match obstacle {
+            Obstacle::Tagged => Unfit::NoFailover,
+            Obstacle::LockedOut => Unfit::Unreachable,
+            Obstacle::Forked => Unfit::Forked,
+            Obstacle::CannotFence => Unfit::Watchdog,
+        });
     }
     let behind = match question.at_least {
         Some(lsn) => Some(lsn.bytes_ahead_of(status.position)).filter(|bytes| *bytes > 0),

@@ -5,14 +5,17 @@
 //! timeline never outranks one on a newer timeline, whatever their LSNs are, because positions on
 //! different timelines have no order.
 
+pub mod absence;
 mod elected;
 mod handover;
+mod obstacle;
 mod preference;
 mod tally;
 mod verdict;
 
 pub use elected::{Elected, Proof, REPLAY_GRACE};
 pub use handover::{Handover, Successors, Unfit, best_candidate, failover_possible, lacks_voters};
+pub use obstacle::{Obstacle, accepts_failover, is_candidate, obstacles};
 pub use preference::{Preference, is_near, preference, site_of};
 pub use verdict::Verdict;
 
@@ -237,19 +240,18 @@ pub fn peers_to_ask(race: &Race<'_>) -> BTreeSet<MemberName> {
         .collect()
 }
 
-/// The status of a member whose PostgreSQL has responded.
+/// The status of a member whose PostgreSQL has responded. Guarantee S3: the position of a forked server counts for
+/// nothing, as if it were unknown.
 fn responded(answer: Option<&PeerAnswer>) -> Option<&PeerStatus> {
-    answer?.status.as_ref().filter(|status| !status.agent_only)
+    answer?
+        .status
+        .as_ref()
+        .filter(|status| !status.agent_only && !status.forked)
 }
 
 /// Whether the member is a standby that reports the end of its WAL.
 fn is_final(status: &PeerStatus) -> bool {
     !status.is_primary && !status.lower_bound && status.position != Lsn::NONE
-}
-
-/// Whether the member could be promoted. One that could not still votes.
-pub fn is_candidate(status: &PeerStatus) -> bool {
-    !Tags(status.tags.clone()).nofailover() && !status.watchdog_failed && !status.locked_out
 }
 
 /// The result of [`elect`], for display.

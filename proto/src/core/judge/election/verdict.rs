@@ -102,6 +102,12 @@ pub enum Verdict {
         /// The name of the last leader.
         peer: MemberName,
     },
+    /// The last leader does not respond, and may return with asynchronous commits that we lack. We wait for
+    /// [`ClusterConfig::silence_tolerated`](crate::config::ClusterConfig::silence_tolerated).
+    LeaderIsAway {
+        /// The name of the last leader.
+        peer: MemberName,
+    },
     /// The last leader has shut down with asynchronous commits that we may lack. We wait for `ttl`.
     LeaderHasMore {
         /// The name of the last leader.
@@ -183,6 +189,10 @@ impl std::fmt::Display for Verdict {
             Self::LeaderIsSilent { peer } => write!(
                 f,
                 "the last leader, {peer}, may have more commits: waiting up to ttl until its PostgreSQL responds"
+            ),
+            Self::LeaderIsAway { peer } => write!(
+                f,
+                "the last leader, {peer}, does not respond, and may have more commits: it gets ttl - loop_wait to return"
             ),
             Self::LeaderHasMore { peer } => write!(
                 f,

@@ -106,7 +106,12 @@ fn restart_as_primary(cx: &mut Context, id: u64) -> Option<Reason> {
         return Some(Reason::PausedDown);
     }
     let Some(reached) = older_data::missing_on_disk(cx, round.as_ref()) else {
-        return requests::requested_restart(cx);
+        if !older_data::is_end_unknown(cx) {
+            return requests::requested_restart(cx);
+        }
+        let why = "the end of its WAL cannot be read, so its data may be older than the cluster's; resume first";
+        requests::refuse_restart(cx, id, why.into());
+        return None;
     };
     let (scope, me) = (&cx.settings.scope, &cx.settings.me);
     let why = format!(
@@ -172,6 +177,11 @@ fn start_leader(cx: &mut Context, tenure: &Tenure) -> Reason {
     if let Some(reached) = older_data::missing_on_disk(cx, None) {
         release::report_demotion(cx);
         return release::begin(cx, None, older_data::reason(reached));
+    }
+    if older_data::is_end_unknown(cx) {
+        // Recovery finds the end, and the promotion begins a timeline on which no standby can have other WAL.
+        upstream::start(cx, Source::Nobody);
+        return Reason::StartForPromotion;
     }
     // The watchdog is checked as before a promotion. In pause the watchdog is not used.
     if cx.seen.watchdog_failed && !cx.paused() {

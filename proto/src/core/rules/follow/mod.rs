@@ -7,7 +7,7 @@ mod switchover;
 
 use super::context::Context;
 use super::steps::peers;
-use super::steps::{configure, upstream};
+use super::steps::{configure, older_data, upstream};
 use super::{rejoin, requests};
 use crate::core::decision::Action;
 use crate::core::judge::{grant, lag};
@@ -60,6 +60,17 @@ pub fn decide(cx: &mut Context, leader: &MemberName) -> Reason {
 }
 
 fn stream(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -> Reason {
+    let conf = cx.seen.postgres.conf.as_ref();
+    if older_data::is_forked(cx)
+        && conf.is_none_or(|conf| conf.upstream.streams())
+        && !cx.too_early()
+    {
+        // Guarantee S3: the leader would take our position for an acknowledgement.
+        upstream::change(cx, Source::Nobody);
+        return Reason::CheckLineage {
+            leader: leader.clone(),
+        };
+    }
     let source = upstream::target(cx, leader);
     // Keep the current upstream while the leader's address is unknown.
     let known = source != Upstream::None || cx.settings.tags.nostream();

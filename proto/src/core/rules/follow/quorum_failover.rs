@@ -22,7 +22,7 @@ use crate::core::judge::cut_offs::{may_vote, needed, not_applicable, of_a_leader
 use crate::core::judge::election;
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
-use crate::core::rules::steps::{claim, doubt, outdated, peers, withdraw};
+use crate::core::rules::steps::{claim, doubt, older_data, outdated, peers, withdraw};
 use crate::core::seen::{SqlSample, Task};
 use crate::dcs::ClusterView;
 use crate::dcs::{RecordEntry, RecordState};
@@ -58,6 +58,7 @@ pub fn consider(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -> Op
     }
     let votes = may_vote(view, &cx.settings.me, cx.seen.postgres.wal_epoch)
         && !sample.closed
+        && !older_data::is_forked(cx)
         // Guarantee S23: only the leader race asks the other members whether etcd was restored.
         && !cx.memory.etcd.is_unproved()
         && sample.timeline.is_some_and(|mine| of_a_leader(view, mine));

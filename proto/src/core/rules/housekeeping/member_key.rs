@@ -99,7 +99,9 @@ fn member_record(cx: &Context) -> MemberRecord {
         replication_state: replica
             .and_then(standing::replication_state)
             .map(str::to_owned),
-        timeline: sample.and_then(|s| s.timeline),
+        timeline: sample
+            .filter(|_| !is_unpublished(cx))
+            .and_then(|s| s.timeline),
         scheduled_restart: cx
             .seen
             .requests
@@ -111,6 +113,11 @@ fn member_record(cx: &Context) -> MemberRecord {
         trouble: cx.memory.trouble,
         rewinding: (cx.seen.job.as_ref()).is_some_and(|j| matches!(j.job, Job::Rewind { .. })),
     }
+}
+
+/// A timeline in a member key shows the others that a cluster exists, so the server of an unfinished bootstrap has none.
+fn is_unpublished(cx: &Context) -> bool {
+    cx.memory.bootstrap.is_made() || cx.seen.postgres.data_dir.never_presented()
 }
 
 fn pending_reason(sample: &SqlSample) -> Value {

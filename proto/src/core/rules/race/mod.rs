@@ -11,7 +11,7 @@ use super::steps::claim::{Admitted, Complete, Excluded};
 use super::steps::{by_hand, claim, doubt, fence, older_data, outdated, peers};
 use crate::config::Tags;
 use crate::core::decision::LogLevel;
-use crate::core::judge::election::{Elected, Proof, Race, Verdict};
+use crate::core::judge::election::{Elected, Proof, Race, Verdict, absence};
 use crate::core::judge::{election, failsafe, lag, transactions};
 use crate::core::reason::Reason;
 use crate::core::seen::{PeerAnswer, SqlSample, Task};
@@ -199,7 +199,7 @@ fn contest(cx: &mut Context, sample: &SqlSample, since: MonoTime, admitted: Admi
         {
             Reason::AskPeers
         }
-        Ok(elected) => won(cx, since, admitted, &elected),
+        Ok(elected) => won(cx, &race, since, admitted, &elected),
         Err(verdict) => lost(cx, &race, since, verdict),
     }
 }
@@ -285,7 +285,23 @@ fn is_interrupted(cx: &Context, view: &ClusterView) -> bool {
     entry.record.state == RecordState::Held && request.is_switchover() && !cx.paused()
 }
 
-fn won(cx: &mut Context, since: MonoTime, admitted: Admitted, elected: &Elected) -> Reason {
+fn won(
+    cx: &mut Context,
+    race: &Race<'_>,
+    mut since: MonoTime,
+    admitted: Admitted,
+    elected: &Elected,
+) -> Reason {
+    if let Some(absence) = absence::of_leader(race) {
+        // A preferred member waits just as long, and gets its time afterwards.
+        since = since + absence.rest;
+        if cx.seen.now < since {
+            cx.wake(since);
+            return Reason::NotBest {
+                verdict: absence.verdict,
+            };
+        }
+    }
     let (delay, verdict) = (
         elected.delay(&cx.settings.cluster),
         elected.verdict().clone(),

@@ -2,21 +2,30 @@
 //! members notice that of theirs.
 //!
 //! The worst case: intact data is mistaken for older data. A stopped primary then takes part in an election instead of
-//! starting in place, and a running one is replaced and must be reinitialized.
+//! starting in place, and a running one is replaced and must be reinitialized. So must a standby.
 
 use super::by_hand;
 use super::peers::Round;
+use crate::core::judge::remedy::divergence::{self, Divergence};
 use crate::core::judge::tenure::Lock;
 use crate::core::judge::{confirmed, lag};
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
-use crate::core::seen::{DataDir, SqlSample};
+use crate::core::seen::{DataDir, Process, SqlSample};
 use crate::dcs::WalPoint;
 use crate::wal::{Lsn, Timeline};
 
 /// Updates [`Memory::own_wal`](crate::core::seen::Memory::own_wal). Runs before the rules in every decision.
 pub fn take_note(cx: &mut Context) {
+    if let Some(timeline) = left_the_leader(cx) {
+        cx.memory.own_wal.note_fork(timeline);
+    }
     keep_fork(cx);
+    let postmaster = match cx.seen.postgres.process {
+        Process::Alive { pid } => Some(pid),
+        Process::Unknown | Process::Gone | Process::Orphans => None,
+    };
+    cx.memory.own_wal.leads_with(postmaster);
     if !cx.paused() || cx.is_primary() || matches!(cx.lock, Lock::Other(_)) {
         cx.memory.own_wal.forget_revert();
     }
@@ -34,8 +43,30 @@ pub fn take_note(cx: &mut Context) {
     }
     cx.memory.own_wal.note_flushed(end);
     if let Some(lsn) = confirmed_now(cx, sample) {
-        cx.memory.own_wal.note_confirmed(WalPoint { lsn, ..end });
+        let point = WalPoint { lsn, ..end };
+        cx.memory.own_wal.note_confirmed(point);
+        let is_new =
+            published(cx).is_none_or(|known| (known.timeline, known.lsn) < (point.timeline, lsn));
+        if let Some(postmaster) = postmaster.filter(|_| is_new) {
+            cx.memory.own_wal.note_progress(postmaster, point);
+        }
     }
+}
+
+/// The leader's timeline, if our data has a checkpoint on it that the leader has never written. A backup has one after
+/// it was tried as a primary. Positions do not show that, and the leader would take ours for acknowledgements.
+fn left_the_leader(cx: &Context) -> Option<Timeline> {
+    let (postgres, lineage) = (&cx.seen.postgres, cx.seen.lineage.as_ref()?);
+    let control = postgres.control.as_ref()?;
+    let applies = lineage.lacks_checkpoint == Some(control.checkpoint)
+        && cx.lock == Lock::Other(lineage.leader.clone())
+        && cx.settings.cluster.standby_cluster.is_none()
+        && cx.seen.job.is_none()
+        && lineage.system_id == control.system_id
+        && lineage.history.timeline == control.last_timeline()
+        // `pg_rewind` can repair what the timeline histories show.
+        && !matches!(divergence::check(postgres, lineage), Divergence::Need { .. });
+    applies.then_some(lineage.history.timeline)
 }
 
 /// See [`OwnWal::forked`](crate::core::seen::OwnWal::forked).
@@ -88,13 +119,16 @@ fn has_forked(cx: &Context, sample: &SqlSample, end: WalPoint) -> bool {
     // Just after a promotion, a standby may have flushed an incomplete record that we have discarded. It replays none.
     let senders = sample.wal_senders.iter();
     let mut ahead = senders.filter(|sender| sender.ahead && sender.replay_lsn > end.lsn);
-    let standby_is_ahead = ahead.any(|sender| {
-        let name = sender.application_name.as_str().into();
-        view.sync.lists(&name)
-            && view
-                .member(&name)
-                .is_some_and(|member| member.timeline == sample.timeline)
-    });
+    // That shows only that two histories differ. Ours is the cluster's if this postmaster has extended it.
+    let is_proved = cx.memory.own_wal.has_published(confirmed);
+    let standby_is_ahead = !is_proved
+        && ahead.any(|sender| {
+            let name = sender.application_name.as_str().into();
+            view.sync.lists(&name)
+                && view
+                    .member(&name)
+                    .is_some_and(|member| member.timeline == sample.timeline)
+        });
     let mut reached = [confirmed].into_iter().chain(cx.memory.own_wal.flushed());
     // A promotion by hand can repeat the number of a timeline.
     !by_hand::applies(cx) && (standby_is_ahead || reached.any(|point| is_beyond(point, end)))
@@ -209,6 +243,16 @@ pub fn missing_on_disk(cx: &Context, peers: Option<&Round>) -> Option<WalPoint> 
             lsn: view.history.lines.last()?.lsn,
         })
     })
+}
+
+/// Whether [`missing_on_disk`] proves nothing, because the end of the stopped primary's WAL could not be read.
+pub fn is_end_unknown(cx: &Context) -> bool {
+    let cluster = cx
+        .view()
+        .and_then(|view| view.initialize.as_ref()?.system());
+    let control = cx.seen.postgres.control.as_ref();
+    control
+        .is_none_or(|control| control.wal_ends_by.is_none() && Some(control.system_id) == cluster)
 }
 
 /// Keeps the data as old as it is, until the operator has chosen between it and the later commits in the archive.

@@ -13,6 +13,15 @@ pub struct OwnWal {
     confirmed: Option<WalPoint>,
     forked: Option<Timeline>,
     reverted_from: Option<WalPoint>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    first_confirmed: Option<FirstConfirmed>,
+}
+
+/// The first new position that standbys have confirmed to the running postmaster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct FirstConfirmed {
+    postmaster: i32,
+    point: WalPoint,
 }
 
 fn advance(known: &mut Option<WalPoint>, seen: WalPoint) {
@@ -69,9 +78,28 @@ impl OwnWal {
         advance(&mut self.confirmed, point);
     }
 
+    /// Notes a confirmed position that is beyond the published one, unless this postmaster has had one before.
+    pub fn note_progress(&mut self, postmaster: i32, point: WalPoint) {
+        self.first_confirmed
+            .get_or_insert(FirstConfirmed { postmaster, point });
+    }
+
+    /// Forgets the progress of any other postmaster than the one that leads now.
+    pub fn leads_with(&mut self, postmaster: Option<i32>) {
+        self.first_confirmed
+            .take_if(|first| Some(first.postmaster) != postmaster);
+    }
+
+    /// Whether the `published` position stems from the postmaster that still runs. Its data has not gone back since.
+    pub fn has_published(&self, published: WalPoint) -> bool {
+        self.first_confirmed.is_some_and(|first| {
+            first.point.timeline == published.timeline && first.point.lsn <= published.lsn
+        })
+    }
+
     /// The server is no synchronous primary any more, so it has nothing to publish.
     pub fn forget_confirmed(&mut self) {
-        self.confirmed = None;
+        (self.confirmed, self.first_confirmed) = (None, None);
     }
 
     /// Sets [`Self::forked`].

@@ -115,6 +115,8 @@ pub enum Unclear {
     StillPrimary,
     /// Timeline or position of the local server are not known.
     NoLocalPosition,
+    /// The local timeline history cannot be read.
+    NoHistory,
     /// The server was not shut down cleanly; where its WAL ends is known after crash recovery.
     Unclean,
     /// The end of the shutdown checkpoint could not be read.
@@ -243,6 +245,9 @@ fn compare(local: &LocalPostgres, lineage: &Lineage) -> Divergence {
         return Divergence::Need {
             why: Diverged::SameNumber { timeline: mine },
         };
+    }
+    if local.history_unknown && mine > Timeline::FIRST {
+        return unknown(Unclear::NoHistory);
     }
     if backup_ends_by(local).is_some_and(|end| lineage.history.contains(mine, end)) {
         return Divergence::Same;

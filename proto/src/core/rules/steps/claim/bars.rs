@@ -1,6 +1,7 @@
 //! The conditions that forbid this member to take the lock. Each returns the reason if it applies.
 
-use crate::core::judge::{election::Verdict, failsafe, protocol};
+use crate::core::judge::election::{Obstacle, Verdict, obstacles};
+use crate::core::judge::{failsafe, protocol, status};
 use crate::core::reason::{Cause, Reason};
 use crate::core::rules::context::Context;
 use crate::core::rules::steps::{epochs, older_data, outdated};
@@ -10,11 +11,35 @@ use crate::dcs::RecordState;
 use crate::time::MonoTime;
 use std::time::Duration;
 
-pub fn tagged(cx: &mut Context) -> Option<Reason> {
-    cx.settings
-        .tags
-        .nofailover()
-        .then(|| forbidden(Some(Cause::NoFailoverTag), "nofailover"))
+/// The obstacles that this member also reports to the others.
+pub fn obstacle(cx: &mut Context) -> Option<Reason> {
+    let own = status::abilities(cx.seen, cx.settings, cx.sample(), older_data::is_forked(cx));
+    let is_chosen = outdated::is_named(cx) && cx.request().is_some_and(|r| !r.is_switchover());
+    obstacles(&own).find_map(|obstacle| match obstacle {
+        Obstacle::Tagged => Some(forbidden(Some(Cause::NoFailoverTag), "nofailover")),
+        Obstacle::LockedOut => Some(not_allowed("PostgreSQL rejects the agent's login")),
+        Obstacle::Forked if is_chosen => None,
+        Obstacle::Forked => Some(older_data::missing(cx).map_or_else(
+            || {
+                forbidden(
+                    Some(Cause::LacksCommits),
+                    "this server has run as a primary on older data",
+                )
+            },
+            older_data::reason,
+        )),
+        Obstacle::CannotFence if cx.paused() => None,
+        Obstacle::CannotFence => {
+            let cause = match cx.seen.watchdog_failed {
+                true => Cause::WatchdogUnusable,
+                false => Cause::GuardianUnfit,
+            };
+            Some(forbidden(
+                Some(cause),
+                "watchdog or guardian cannot be used",
+            ))
+        }
+    })
 }
 
 /// Guarantee S20: the last leader may be continuing without etcd, and without a grant from this member.
@@ -48,36 +73,6 @@ pub fn just_listed(cx: &mut Context) -> Option<Reason> {
     Some(not_allowed(
         "/failsafe has only just listed this member: waiting until the last leader's lease is over",
     ))
-}
-
-pub fn cannot_fence(cx: &mut Context) -> Option<Reason> {
-    if cx.seen.watchdog_failed || !cx.seen.guardian.fit {
-        let cause = match cx.seen.watchdog_failed {
-            true => Cause::WatchdogUnusable,
-            false => Cause::GuardianUnfit,
-        };
-        return Some(forbidden(
-            Some(cause),
-            "watchdog or guardian cannot be used",
-        ));
-    }
-    None
-}
-
-/// A promotion needs a session.
-pub fn locked_out(cx: &mut Context) -> Option<Reason> {
-    cx.sample()?
-        .locked_out
-        .then(|| not_allowed("PostgreSQL rejects the agent's login"))
-}
-
-/// Guarantee S3: the position of a server that has written on older data proves nothing in an election.
-pub fn forked(cx: &mut Context) -> Option<Reason> {
-    let is_chosen = outdated::is_named(cx) && cx.request().is_some_and(|r| !r.is_switchover());
-    if is_chosen || !older_data::is_forked(cx) {
-        return None;
-    }
-    older_data::missing(cx).map(older_data::reason)
 }
 
 pub fn failed_lately(cx: &mut Context) -> Option<Reason> {

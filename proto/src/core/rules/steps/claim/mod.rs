@@ -40,13 +40,9 @@ pub fn admit(cx: &mut Context, Excluded(why): Excluded) -> Result<Admitted, Reas
     }
     let needs_no_wait = cx.paused() || why == Exclusion::Operator;
     // Each condition, and whether this claim is exempt from it.
-    let table: [(Bar, bool); 12] = [
+    let table: [(Bar, bool); 9] = [
         (bars::failed_lately, false),
-        (bars::tagged, false),
-        (bars::locked_out, false),
-        (bars::forked, false),
-        // Nothing is fenced in pause.
-        (bars::cannot_fence, cx.paused()),
+        (bars::obstacle, false),
         // This applies in pause, too, because a leader without etcd does not know of the pause.
         (bars::open_grant, false),
         // In pause no primary stops at the end of its lease, so waiting for that would prove nothing.

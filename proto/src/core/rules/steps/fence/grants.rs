@@ -1,9 +1,8 @@
 //! Failsafe mode on the leader: it continues without etcd while all members agree.
 
-use crate::config::Tags;
 use crate::core::decision::Action;
 use crate::core::judge::tenure::Tenure;
-use crate::core::judge::{failsafe, slots, standby_names};
+use crate::core::judge::{election, failsafe, slots, standby_names};
 use crate::core::rules::context::Context;
 use crate::core::rules::steps::peers;
 use crate::core::seen::{DataDir, RESPONSE_LIMIT, Sql, Task, TaskResult};
@@ -151,7 +150,6 @@ fn is_in_the_way(cx: &mut Context) -> bool {
     peers::poll(cx, &whom, PAUSE_MAX / 3);
     let round = peers::received(cx, now - PAUSE_MAX - RESPONSE_LIMIT);
     let mut statuses = whom.iter().filter_map(|name| round.status(name));
-    statuses.any(|status| {
-        status.reaches_etcd && !status.agent_only && !Tags(status.tags.clone()).nofailover()
-    })
+    statuses
+        .any(|status| status.reaches_etcd && !status.agent_only && election::is_candidate(status))
 }

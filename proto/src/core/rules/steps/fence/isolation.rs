@@ -102,14 +102,20 @@ enum Refusals {
 
 /// A standby takes a refused connection and the end of its stream for the leader's death, and does not wait. A firewall
 /// that rejects shows us the same, so without etcd or grants we must not wait either. The worst case: etcd fails just
-/// when the processes of the synchronous standbys die, and the primary stops although etcd returns within its lease.
+/// when the processes of all standbys die, and the primary stops although etcd returns within its lease.
 fn refusals(cx: &mut Context, view: &ClusterView, epoch: Epoch, extended: MonoTime) -> Refusals {
     let (now, has_etcd) = (cx.seen.now, cx.seen.dcs.confirmed);
     if cx.memory.leading.failsafe_until() > Some(now) || cx.sample().is_none() {
         return Refusals::TooFew;
     }
     // While a standby streams, it is likelier that one node has died with etcd's leader. HAProxy would close all sessions.
-    let is_alone = !view.members.keys().any(|name| streams(cx, name));
+    let streaming: Whom = view
+        .members
+        .keys()
+        .filter(|name| streams(cx, name))
+        .cloned()
+        .collect();
+    let is_alone = streaming.is_empty();
     if !has_etcd {
         cx.probe(peers::FIRST_RESULTS);
     } else if !is_alone {
@@ -126,10 +132,27 @@ fn refusals(cx: &mut Context, view: &ClusterView, epoch: Epoch, extended: MonoTi
         cx.wake(due.max(now + peers::FIRST_RESULTS));
         // A firewall limits the rate of its refusals, so a repeated request might get none.
         gone.retain(|name| !recent.contains(name));
+        gone.extend(
+            streaming
+                .iter()
+                .filter(|name| !follows(cx, name, epoch, extended))
+                .cloned(),
+        );
         peers::poll(cx, &gone, peers::FIRST_RESULTS);
     } else {
-        peers::once(cx, &gone, due);
-        if refusing(cx, &gone, epoch, due).len() >= needed {
+        let has_company = streaming
+            .iter()
+            .any(|name| follows(cx, name, epoch, extended));
+        let asked = gone.iter().chain(streaming.iter().filter(|_| !has_company));
+        peers::once(cx, &asked.cloned().collect(), due);
+        let mut lasting = refusing(cx, &gone, epoch, due);
+        if has_company {
+            // Only a later leader counts then, and the stop at the end of the tolerated silence remains.
+            lasting.retain(|name| {
+                peers::received_from(cx, name, due).is_some_and(|a| a.status.is_some())
+            });
+        }
+        if lasting.len() >= needed {
             if cx.seen.job.is_none() {
                 let text = "etcd is unreachable, and the synchronous standbys refuse connections or know a later leader: they may be taking over";
                 cx.log(LogLevel::Warning, text);
@@ -141,6 +164,13 @@ fn refusals(cx: &mut Context, view: &ClusterView, epoch: Epoch, extended: MonoTi
         true => Refusals::Recent,
         false => Refusals::TooFew,
     }
+}
+
+/// Whether a standby has responded at or after `since`, and knows no leader after `epoch`. Its WAL sender alone does not
+/// show that we reach it, because that outlasts a firewall's rejection.
+fn follows(cx: &Context, name: &MemberName, epoch: Epoch, since: MonoTime) -> bool {
+    let status = peers::received_from(cx, name, since).and_then(PeerAnswer::last_status);
+    status.is_some_and(|status| status.epoch.known() <= Some(epoch))
 }
 
 /// Those of `whom` that have refused a connection at or after `since`, or that know a leader after `epoch`. The firewall
@@ -315,6 +345,28 @@ mod tests {
             refusals(&mut context(&scene), &scene.view(), Epoch(1), NOW - SECOND),
             Refusals::TooFew
         );
+    }
+
+    #[test]
+    fn a_lasting_refusal_stops_only_a_leader_that_reaches_no_standby() {
+        let classic = leader(json!({"synchronous_mode": true})).synchronous("a", "b", 0, "b");
+        let mut scene = refused_by(&["b"], classic);
+        let found = |scene: &Fixture| {
+            refusals(
+                &mut context(scene),
+                &scene.view(),
+                Epoch(1),
+                NOW - 3 * SECOND,
+            )
+        };
+        assert_eq!(found(&scene), Refusals::Lasting);
+        let answer = PeerAnswer {
+            asked_at: NOW - SECOND,
+            status: Some(Default::default()),
+            ..PeerAnswer::default()
+        };
+        scene.seen.peers.insert("c".into(), answer);
+        assert_eq!(found(&scene), Refusals::TooFew);
     }
 
     #[test]
