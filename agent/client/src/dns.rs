@@ -5,7 +5,7 @@
 
 use garden_guardian::clock;
 use proto::time::MonoTime;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// A lookup is late after this time, which is well below the limit of any request.
-const LATE: Duration = Duration::from_millis(100);
+pub const LATE: Duration = Duration::from_millis(100);
 
 /// Above this number of host names, those that are not being looked up are forgotten.
 const HOSTS_MAX: usize = 1024;
@@ -28,6 +28,8 @@ struct Host {
     error: Option<String>,
     /// When the running lookup began.
     asking_since: Option<MonoTime>,
+    /// See [`pinned`].
+    is_pinned: bool,
 }
 
 fn hosts() -> MutexGuard<'static, BTreeMap<String, watch::Sender<Host>>> {
@@ -69,7 +71,7 @@ pub async fn lookup(host: &str, port: u16) -> io::Result<Found> {
             addresses: vec![(ip, 0).into()],
             age: None,
         },
-        Err(_) => lookup_with(host, |host| Ok((host, 0).to_socket_addrs()?.collect())).await?,
+        Err(_) => lookup_with(host, by_system).await?,
     };
     found
         .addresses
@@ -104,6 +106,52 @@ pub async fn prepare(url: &str) {
         // The request reports a failure.
         let _ = lookup(name, 0).await;
     }
+}
+
+/// Looks up a host name for a program that would otherwise do so itself, and waits at most `limit` for the result.
+///
+/// Once a lookup has been late or has failed, this returns the last known addresses, and keeps doing so until a lookup
+/// finds others. Otherwise it returns none. So the result rarely changes, even with an unreliable name server.
+pub async fn pinned(name: &str, limit: Duration) -> Vec<IpAddr> {
+    pinned_with(name, limit, by_system).await
+}
+
+async fn pinned_with(name: &str, limit: Duration, resolve: Resolver) -> Vec<IpAddr> {
+    let Some(Ok(mut updates)) = is_name(name).then(|| begin(name, resolve)) else {
+        return Vec::new();
+    };
+    let began = updates.borrow().asking_since;
+    let left = began.map_or(limit, |since| clock::now().until(since + limit));
+    let has_ended = updates.wait_for(|host| began.is_none() || host.asking_since != began);
+    let is_late = tokio::time::timeout(left, has_ended).await.is_err();
+    let mut addresses = Vec::new();
+    if let Some(entry) = hosts().get(name) {
+        entry.send_modify(|host| {
+            host.is_pinned |= host.known.is_some() && (is_late || host.error.is_some());
+            addresses.extend(host.addresses().into_iter().filter(|_| host.is_pinned));
+        });
+    }
+    addresses
+}
+
+/// Whether this is a host name, and neither an address nor the directory of a socket.
+pub fn is_name(host: &str) -> bool {
+    !host.starts_with('/') && host.trim_matches(['[', ']']).parse::<IpAddr>().is_err()
+}
+
+/// Whether the lookup of this name fails or is late, and no address is known.
+pub fn is_unresolved(name: &str) -> bool {
+    hosts().get(name).is_some_and(|host| {
+        let host = host.borrow();
+        let is_late = host
+            .asking_since
+            .is_some_and(|since| clock::now().since(since) > LATE);
+        host.known.is_none() && (is_late || host.error.is_some())
+    })
+}
+
+fn by_system(name: &str) -> io::Result<Vec<SocketAddr>> {
+    Ok((name, 0).to_socket_addrs()?.collect())
 }
 
 async fn lookup_with(name: &str, resolve: Resolver) -> io::Result<Found> {
@@ -159,8 +207,18 @@ impl Host {
         let is_temporary =
             |text: &String| text.contains("Temporary failure") || text.contains("Try again");
         if !self.error.as_ref().is_some_and(is_temporary) {
+            let before = self.addresses();
             self.known = result.ok().map(|addresses| (addresses, clock::now()));
+            self.is_pinned &= self.addresses() == before;
         }
+    }
+
+    fn addresses(&self) -> BTreeSet<IpAddr> {
+        self.known
+            .iter()
+            .flat_map(|(addresses, _)| addresses)
+            .map(SocketAddr::ip)
+            .collect()
     }
 }
 
@@ -169,6 +227,17 @@ mod tests {
     use super::*;
 
     const ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
+
+    #[tokio::test]
+    async fn an_address_is_pinned_from_a_failed_lookup_until_it_changes() {
+        let works: Resolver = |_| Ok(vec![ADDRESS]);
+        let fails: Resolver = |_| Err(io::Error::other("Temporary failure in name resolution"));
+        let moved: Resolver = |_| Ok(vec![([192, 0, 2, 1], 0).into()]);
+        for (resolve, count) in [(fails, 0), (works, 0), (fails, 1), (works, 1), (moved, 0)] {
+            let found = pinned_with("pinned.test", Duration::from_secs(60), resolve).await;
+            assert_eq!(found, [ADDRESS.ip()][..count]);
+        }
+    }
 
     #[tokio::test]
     async fn a_known_address_serves_while_the_lookup_hangs_but_proves_nothing() {

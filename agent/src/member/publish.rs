@@ -37,7 +37,13 @@ impl Member {
             self.context.failure.diagnosis(),
             self.context.reloads.failure(),
         );
-        explained(reason, waiting, job, reload)
+        let mut sentence = explained(reason, waiting, job, reload);
+        if matches!(reason, Reason::NotBest { .. } | Reason::CheckLineage { .. })
+            && let Some(host) = self.postgres.unresolved_host()
+        {
+            sentence.text = format!("{}; the DNS lookup of {host} fails", sentence.text);
+        }
+        sentence
     }
 
     /// Publishes what `/patroni`, the health checks and the metrics show, after each decision.

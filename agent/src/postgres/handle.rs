@@ -1,13 +1,14 @@
 //! The interface through which the HA loop sends requests to the driver (the task that manages
 //! PostgreSQL).
 
+use super::connect::hosts;
 use super::context::PgContext;
 use super::driver::Driver;
 use super::jobs::cut_off;
 use super::jobs::lost;
 use super::observe::archiver;
-use super::observe::health;
 use super::observe::sampler::{Pace, sampler};
+use super::observe::{health, lookups};
 use super::shared::callbacks::Callbacks;
 use super::shared::event::PgEvent;
 use super::shared::{ProcessSet, Shared};
@@ -15,6 +16,7 @@ use crate::guardian::{GuardianClient, GuardianEvent};
 use proto::core::decision::WantedConf;
 use proto::core::judge::slots::SlotPlan;
 use proto::core::seen::{Job, Led, Upstream, WalSender};
+use proto::dcs::ClusterView;
 use proto::ids::{Epoch, JobId, MemberName};
 use proto::time::MonoTime;
 use proto::wal::Timeline;
@@ -92,6 +94,7 @@ impl Postgres {
             archive_off: false.into(),
             course: watch::Sender::default(),
             senders: watch::Sender::default(),
+            hosts: watch::Sender::default(),
             events,
             files: Mutex::new(()),
         });
@@ -99,6 +102,7 @@ impl Postgres {
         let stop = CancellationToken::new();
         tokio::spawn(sampler(shared.clone(), pace.clone(), stop.clone()));
         tokio::spawn(health::watch(shared.clone(), stop.clone()));
+        tokio::spawn(lookups::watch(shared.clone(), stop.clone()));
         tokio::spawn(archiver::watch(shared.clone(), stop.clone()));
         tokio::spawn(lost::expire(shared.ctx.clone(), stop.clone()));
         tokio::spawn(Driver::new(shared.clone(), pace.clone()).run(inbox, stop));
@@ -240,6 +244,23 @@ impl Postgres {
             .iter()
             .map(|s| (s.clone(), is_member(&s.application_name)));
         self.shared.senders.send_replace(noted.collect());
+    }
+
+    /// Notes the members' host names, which are then looked up in advance.
+    pub fn note_hosts(&self, view: &ClusterView) {
+        let hosts = hosts::of_members(view);
+        self.shared
+            .hosts
+            .send_if_modified(|known| std::mem::replace(known, hosts) != *known);
+    }
+
+    /// A member's host name for which no address is known.
+    pub fn unresolved_host(&self) -> Option<String> {
+        let hosts = self.shared.hosts.borrow();
+        hosts
+            .iter()
+            .find(|host| garden_client::dns::is_unresolved(host))
+            .cloned()
     }
 
     /// Requests an immediate sample of PostgreSQL's state.

@@ -7,6 +7,7 @@
 //! `logins` checks the logins that a failover needs.
 
 pub(crate) mod first_record;
+pub(crate) mod hosts;
 pub mod lineage;
 pub(crate) mod logins;
 pub(crate) mod own_checkpoint;

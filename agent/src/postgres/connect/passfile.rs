@@ -31,7 +31,13 @@ pub async fn conninfo(
         .map_err(|err| ConnectError::Other(err.to_string()))?;
     write_secrets(pg, &target::remote(upstream)?).await?;
     let with_passfile = has_password(pg, target::role_of(kind));
-    target::conninfo(&config, upstream, kind, version, with_passfile)
+    let text = target::conninfo(&config, upstream, kind, version, with_passfile)?;
+    Ok(match kind {
+        ConninfoKind::Method => text,
+        ConninfoKind::PrimaryConninfo | ConninfoKind::Basebackup | ConninfoKind::Rewind => {
+            text + &super::hosts::pin(upstream).await
+        }
+    })
 }
 
 /// A connection string for the superuser and the local server, which is passed to the operator's scripts.

@@ -13,6 +13,7 @@ pub(crate) mod crash;
 pub(crate) mod health;
 pub(crate) mod idle;
 mod lockout;
+pub(crate) mod lookups;
 pub(crate) mod monitor;
 mod overridden;
 pub(crate) mod pending;

@@ -91,6 +91,8 @@ pub(crate) struct Shared {
     pub course: watch::Sender<Option<Timeline>>,
     /// The WAL senders of the last sample, and whether each serves a member.
     pub senders: watch::Sender<Vec<(proto::core::seen::WalSender, bool)>>,
+    /// The host names in the member keys.
+    pub hosts: watch::Sender<BTreeSet<String>>,
     /// Reports to the HA loop.
     pub events: mpsc::Sender<PgEvent>,
     /// Serializes writes to the configuration files and the state file, which a job and a short task may attempt at the
