@@ -52,7 +52,7 @@ postgresql:
   # Both paths contain PostgreSQL's major version. Debian 12 has 15, and Debian 13 has 17.
   data_dir: /var/lib/postgresql/15/garden     # RHEL: /var/lib/pgsql/15/garden
   bin_dir: /usr/lib/postgresql/15/bin         # RHEL: /usr/pgsql-15/bin
-  pgpass: /var/lib/postgresql/.pgpass-garden
+  pgpass: /var/lib/postgresql/.pgpass-garden  # RHEL: /var/lib/pgsql/.pgpass-garden
   authentication:
     superuser:                      # pg_rewind uses it, too
       username: postgres

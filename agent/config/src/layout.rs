@@ -3,6 +3,8 @@
 
 use super::error::ConfigError;
 use super::types::{AgentConfig, PostgresConfig, ReplicaMethod};
+use nix::errno::Errno;
+use nix::unistd::{AccessFlags, access};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::ffi::OsString;
@@ -38,6 +40,30 @@ pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 /// The path of `name` in `DATA_DIR.garden`.
 pub fn beside(data_dir: &Path, name: &str) -> PathBuf {
     with_suffix(data_dir, "garden").join(name)
+}
+
+/// Why `path` can be neither written nor created, and what to do.
+pub fn not_writable(path: &Path) -> Option<String> {
+    let existing = path.ancestors().find(|path| path.exists())?;
+    let why = access(existing, AccessFlags::W_OK).err()?;
+    let advice = match why {
+        Errno::EROFS => {
+            "Add it to ReadWritePaths of the agent's systemd unit, or mount it for writing"
+        }
+        _ if existing == path => "Give it to the agent's user",
+        _ => "Create the missing directory for the agent's user",
+    };
+    let (existing, why) = (existing.display(), why.desc());
+    Some(format!("{existing} is not writable ({why}). {advice}"))
+}
+
+/// The directory of the password file, if the agent has a password to write there.
+pub fn pgpass_dir(pg: &PostgresConfig) -> Option<&Path> {
+    let mut users = [&pg.superuser, &pg.replication]
+        .into_iter()
+        .chain(&pg.rewind);
+    let has_password = users.any(|user| user.password.is_some());
+    pg.pgpass.parent().filter(|_| has_password)
 }
 
 /// Where one major version has its data, its configuration and its programs.

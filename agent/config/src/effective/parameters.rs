@@ -83,20 +83,24 @@ pub(super) fn is_controlled(name: &str) -> bool {
 }
 
 /// Returns the effective parameters, except `listen_addresses`, `port` and `cluster_name`. Also
-/// returns the recovery settings that were listed under `parameters`.
+/// returns the recovery settings that were listed under `parameters`. `dynamic` is `None` until it has been read.
 pub(super) fn effective(
     postgresql: &Section<'_>,
     local: &Map<String, Value>,
-    dynamic: &Map<String, Value>,
+    dynamic: Option<&Map<String, Value>>,
 ) -> (BTreeMap<String, Value>, Map<String, Value>) {
     let mut merged = BTreeMap::new();
-    merge::parameters(&mut merged, dynamic);
+    merge::parameters(&mut merged, dynamic.unwrap_or(&Map::new()));
     merged.retain(|_, value| !value.is_null());
     let controlled = controlled(&merged, postgresql);
     let mut local_only = BTreeMap::new();
     merge::parameters(&mut local_only, local);
-    // Cluster-wide parameters such as `max_connections` are silently ignored in the local file, as in Patroni, because
-    // many files list them for the bootstrap.
+    // Cluster-wide parameters such as `max_connections` are ignored in the local file, as in Patroni.
+    if dynamic.is_some() {
+        for note in ignored(&local_only, &controlled) {
+            postgresql.notes.push(note);
+        }
+    }
     local_only.retain(|name, _| !is_controlled(name));
     merged.retain(|name, _| !is_controlled(name));
     merged.extend(local_only);
@@ -108,6 +112,33 @@ pub(super) fn effective(
         }
     }
     (merged, recovery)
+}
+
+/// Describes the cluster-wide parameters of the local file that differ from those in force. Many files repeat the
+/// others.
+fn ignored(local: &BTreeMap<String, Value>, in_force: &BTreeMap<String, Value>) -> Vec<String> {
+    let describe = |&(name, default, rule): &(&str, &str, Rule)| {
+        let (value, default) = (local.get(name)?, Value::from(default));
+        // Files for old versions have `wal_keep_segments`, and the agent derives the fixed ones.
+        if value.is_null() || rule == Rule::Fixed || name == "wal_keep_segments" {
+            return None;
+        }
+        let meaning = |value: &Value| match rule {
+            Rule::On | Rule::Boolean => parse_bool(value).map(Value::from),
+            Rule::Megabytes(_) => parse_int(value, Some("MB")).map(Value::from),
+            Rule::Fixed | Rule::WalLevel | Rule::AtLeast(_) => check(rule, value),
+        };
+        let shared = in_force.get(name).unwrap_or(&default);
+        (meaning(value) != meaning(shared)).then(|| {
+            let value = python_text(value);
+            let shared = in_force.get(name).map_or("the default".into(), python_text);
+            format!(
+                "postgresql parameter {name}={value} in the local configuration is ignored, and {shared} applies, \
+                 because it must be equal on all members: remove it there, or run `gardenctl edit-config -p {name}={value}`"
+            )
+        })
+    };
+    CONTROLLED.iter().filter_map(describe).collect()
 }
 
 /// The validated values of the cluster-wide parameters in `CONTROLLED`. `wal_keep_segments` is converted to

@@ -25,7 +25,7 @@ pub(super) fn build(
     dynamic: &Map<String, Value>,
     scope: &str,
 ) -> Result<PostgresConfig, ConfigError> {
-    let none = Map::new();
+    let (none, is_known) = (Map::new(), !dynamic.is_empty());
     let dynamic = dynamic
         .get("postgresql")
         .and_then(Value::as_object)
@@ -42,7 +42,8 @@ pub(super) fn build(
     let data_dir = section
         .path("data_dir")?
         .ok_or_else(|| section.missing("data_dir", "PGDATA's path"))?;
-    let (parameters, recovery) = parameters(local, section, dynamic, scope, &listen);
+    let (parameters, recovery) =
+        parameters(local, section, is_known.then_some(dynamic), scope, &listen);
     let authentication = Authentication::read(section)?;
     let methods = methods::replica_methods(section);
     let rules = |key: &str| section.readable_lines(key).filter(|all| !all.is_empty());
@@ -135,7 +136,7 @@ fn merge<'a>(
 fn parameters(
     local: &Section<'_>,
     section: &Section<'_>,
-    dynamic: &Map<String, Value>,
+    dynamic: Option<&Map<String, Value>>,
     scope: &str,
     listen: &HostPort,
 ) -> (BTreeMap<String, Value>, Map<String, Value>) {
@@ -147,7 +148,7 @@ fn parameters(
             .unwrap_or_else(|| none.clone())
     };
     let (mut parameters, recovery) =
-        parameters::effective(section, &map(&local.map), &map(dynamic));
+        parameters::effective(section, &map(&local.map), dynamic.map(map).as_ref());
     let addresses = if listen.host.is_empty() {
         "*"
     } else {

@@ -15,11 +15,16 @@ use std::ffi::OsString;
 /// All `PATRONI_*` variables, and the `GARDEN_*` variables that set a key.
 pub type Captured = BTreeMap<String, String>;
 
+/// The variable that names gardenctl's file.
+pub(crate) const CONTROL_FILE: &str = "PATRONICTL_CONFIG_FILE";
+
 /// Reads the variables. Values that are not valid UTF-8 are skipped.
 pub fn capture() -> Captured {
     std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
-        .filter(|(name, _)| name.starts_with("PATRONI_") || is_setting(name))
+        .filter(|(name, _)| {
+            name.starts_with("PATRONI_") || name == CONTROL_FILE || is_setting(name)
+        })
         .collect()
 }
 

@@ -123,6 +123,8 @@ fn controlled_defaults() -> Map<String, Value> {
     CONTROLLED
         .iter()
         .filter(|(name, _, rule)| *rule != Rule::Fixed && *name != "wal_keep_segments")
+        // Its default depends on the version.
+        .filter(|(name, _, _)| *name != "max_locks_per_transaction")
         .map(|(name, default, rule)| {
             let number = match rule {
                 Rule::AtLeast(_) => default.parse::<i64>().ok(),

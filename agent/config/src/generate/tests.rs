@@ -66,3 +66,10 @@ fn the_sample_starts_and_passes_its_own_checks_once_filled_in() {
         .collect();
     assert_eq!(lines, Vec::<String>::new());
 }
+
+/// PostgreSQL 19 needs twice the value for as many locks.
+#[test]
+fn the_sample_leaves_max_locks_per_transaction_to_the_version() {
+    let text = render(template(&Captured::new()));
+    assert!(text.contains("max_connections") && !text.contains("max_locks_per_transaction"));
+}

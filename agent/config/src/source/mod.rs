@@ -63,10 +63,14 @@ impl Loader {
     }
 
     /// Chooses the source for gardenctl: the given file, which must exist, or else the optional `patronictl.yaml` in
-    /// the user's configuration directory.
+    /// the user's configuration directory. A container image names the agent's file in a variable; that file is optional
+    /// if other variables configure the agent.
     pub fn for_control(named: Option<&Path>, environment: Captured) -> Result<Self, ConfigError> {
+        let has = |name: &&str| environment.get(*name).is_some_and(|text| !text.is_empty());
+        let is_optional = named == environment.get(env::CONTROL_FILE).map(Path::new)
+            && ["PATRONI_SCOPE", "PATRONI_CONFIGURATION"].iter().any(has);
         match named {
-            Some(path) if fs::metadata(path).is_err() => {
+            Some(path) if !is_optional && fs::metadata(path).is_err() => {
                 Err(ConfigError::ProvidedFile(path.to_owned()))
             }
             Some(path) => Self::new(Some(path), environment),

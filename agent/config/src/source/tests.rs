@@ -145,6 +145,15 @@ fn the_control_tools_file_must_exist_only_when_it_was_named() {
         "{error}"
     );
     assert!(Loader::for_control(None, env(&[])).is_ok());
+    // An image names the agent's file, and the agent may be configured by variables alone.
+    let (image, scope) = (
+        ("PATRONICTL_CONFIG_FILE", "/nonexistent/ctl.yml"),
+        ("PATRONI_SCOPE", "a"),
+    );
+    assert!(Loader::for_control(Some(missing), env(&[image, scope])).is_ok());
+    for alone in [image, scope] {
+        assert!(Loader::for_control(Some(missing), env(&[alone])).is_err());
+    }
 }
 
 #[test]

@@ -114,8 +114,12 @@ pub fn findings(local: &LocalConfig, options: ValidateOptions) -> Findings {
     checker.section(doc, "watchdog", schema::WATCHDOG);
     checker.tags(doc);
     checker.initial_settings(doc);
+    let effective = local.effective(&local.bootstrap_dcs().unwrap_or_default());
+    if let Ok((config, _)) = &effective {
+        checker.pgpass(&config.postgresql);
+    }
     let mut found = checker.found;
-    match local.effective(&local.bootstrap_dcs().unwrap_or_default()) {
+    match effective {
         Ok((config, notes)) => {
             found.remarks.extend(notes);
             let is_new = !config.postgresql.data_dir.join("PG_VERSION").exists();
@@ -183,6 +187,18 @@ impl Checker<'_> {
             .filter(|problem| problem.key.starts_with("garden"))
         {
             self.object(format!("bootstrap.dcs.{problem}"));
+        }
+    }
+
+    /// A user who cannot write the data directory either is not the agent's, and is checking the file for another one.
+    fn pgpass(&mut self, pg: &crate::PostgresConfig) {
+        use crate::layout::{not_writable, pgpass_dir};
+        let why = pgpass_dir(pg).and_then(not_writable);
+        if let Some(why) = why.filter(|_| not_writable(&pg.data_dir).is_none()) {
+            let path = pg.pgpass.display();
+            self.object(format!(
+                "postgresql.pgpass {path} cannot be written: {why}, or choose another path"
+            ));
         }
     }
 

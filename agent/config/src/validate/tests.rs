@@ -212,3 +212,21 @@ fn secrets_are_hidden_in_what_is_printed() {
         assert!(text.contains(shown), "{shown} in {text}");
     }
 }
+
+#[test]
+fn the_user_who_can_write_the_data_directory_must_be_able_to_write_pgpass() {
+    let dir = tempfile::tempdir().expect("a directory");
+    // Not even root may create files in `/proc/sys`.
+    let (open, closed) = (
+        dir.path().join("new"),
+        std::path::Path::new("/proc/sys/new"),
+    );
+    let found = |data_dir: &std::path::Path, pgpass: &std::path::Path| {
+        let login = serde_json::json!({"replication": {"password": "x"}});
+        let section = serde_json::json!({"data_dir": data_dir, "pgpass": pgpass.join("pgpass"), "authentication": login});
+        lines(&serde_json::json!({"postgresql": section}).to_string()).join("\n")
+    };
+    assert!(found(&open, closed).starts_with("postgresql.pgpass"));
+    assert_eq!(found(&open, &open), "");
+    assert_eq!(found(closed, closed), "", "this is not the agent's user");
+}

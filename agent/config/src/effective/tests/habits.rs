@@ -220,3 +220,19 @@ fn the_control_tool_does_not_warn_of_a_section_etcd() {
     let (_, notes) = local("etcd: {host: a}", &[]).control().expect("control");
     assert_eq!(notes, Vec::<String>::new());
 }
+
+#[test]
+fn a_shared_parameter_in_the_file_is_reported_if_another_value_is_in_force() {
+    let local = local(
+        "postgresql: {parameters: {Max_Connections: 300, wal_level: hot_standby, hot_standby: true, wal_keep_segments: 8}}",
+        &[],
+    );
+    let with = |parameters| warnings(&local, json!({"postgresql": {"parameters": parameters}}));
+    let found = with(json!({"wal_keep_size": 128}));
+    assert_eq!(found.len(), 1, "{found:?}");
+    for part in ["max_connections=300", "100", "edit-config"] {
+        assert!(found[0].contains(part), "{found:?}");
+    }
+    assert_eq!(with(json!({"max_connections": "300"})), [""; 0]);
+    assert_eq!(warnings(&local, json!({})), [""; 0], "not read yet");
+}
