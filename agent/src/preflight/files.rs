@@ -1,12 +1,12 @@
 //! The directories that the agent must write, and the programs that it must run.
 
 use crate::postgres::context::PgContext;
+use crate::postgres::pgdata::{kept, own_files};
+use garden_config::layout::{not_writable, pgpass_dir, with_suffix};
 use garden_config::value::shell_words;
 use garden_config::{PostgresConfig, ReplicaMethod};
 use garden_report::rest::preflight::{Problem, Topic};
-use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
-use std::path::Path;
 
 /// Checks the directories and programs. Does blocking I/O.
 pub(super) fn problems(ctx: &PgContext) -> Vec<Problem> {
@@ -14,6 +14,7 @@ pub(super) fn problems(ctx: &PgContext) -> Vec<Problem> {
     let pg = &config.postgresql;
     let mut found = directories(pg);
     found.extend(journal(pg));
+    found.extend(replacement(pg));
     found.extend(scripts(pg));
     for (name, purpose) in programs(pg) {
         let path = ctx.bin(name);
@@ -31,17 +32,10 @@ pub(super) fn problems(ctx: &PgContext) -> Vec<Problem> {
 }
 
 fn directories(pg: &PostgresConfig) -> Vec<Problem> {
-    let mut users = [&pg.superuser, &pg.replication]
-        .into_iter()
-        .chain(&pg.rewind);
-    let has_password = users.any(|user| user.password.is_some());
     let wanted = [
         ("postgresql.data_dir", Some(pg.data_dir.as_path())),
         ("postgresql.config_dir", Some(pg.config_dir.as_path())),
-        (
-            "postgresql.pgpass",
-            pg.pgpass.parent().filter(|_| has_password),
-        ),
+        ("postgresql.pgpass", pgpass_dir(pg)),
     ];
     let mut seen = Vec::new();
     let mut found = Vec::new();
@@ -64,25 +58,35 @@ fn journal(pg: &PostgresConfig) -> Option<Problem> {
     let path = crate::journal::path(&pg.data_dir);
     let why = not_writable(path.parent()?).or_else(|| not_writable(&path))?;
     let text = format!(
-        "the journal {} cannot be written, so the decisions are lost when the agent restarts: {why}, and restart the agent",
+        "the journal {} cannot be written, so the decisions are lost when the agent restarts, and this member's own files in a \
+         rewind or reinit: {why}, and restart the agent",
         path.display()
     );
     Some(Problem::new(Topic::Journal, text))
 }
 
-/// Why `path` can be neither written nor created, and what to do.
-fn not_writable(path: &Path) -> Option<String> {
-    let existing = path.ancestors().find(|path| path.exists())?;
-    let why = access(existing, AccessFlags::W_OK).err()?;
-    let advice = match why {
-        Errno::EROFS => {
-            "Add it to ReadWritePaths of the agent's systemd unit, or mount it for writing"
-        }
-        _ if existing == path => "Give it to the agent's user",
-        _ => "Create the missing directory for the agent's user",
-    };
-    let (existing, why) = (existing.display(), why.desc());
-    Some(format!("{existing} is not writable ({why}). {advice}"))
+/// Finds what would stop a rewind or a clone halfway, on this member or from it, or would lose this member's files.
+fn replacement(pg: &PostgresConfig) -> Vec<Problem> {
+    let dir = &pg.data_dir;
+    let unreadable = own_files::unreadable_for_copy(dir).map(|file| {
+        format!(
+            "PostgreSQL cannot read {}, so no member can be rewound or cloned from this one. Correct its owner or mode, \
+             or move it out of the data directory",
+            file.display()
+        )
+    });
+    let obstacle = unreadable.or_else(|| kept::obstacle(pg));
+    let mut found = Vec::from_iter(obstacle.map(|text| Problem::new(Topic::Rewind, text)));
+    if kept::is_on_another_disk(dir) {
+        let text = format!(
+            "{} is on another file system than data_dir. It holds the journal, rescued WAL, and this member's own files \
+             during a rewind or reinit, so it must have room for them and outlast a reboot or a container. Use a directory \
+             below the volume's root as data_dir, or make that path a link to the volume",
+            with_suffix(dir, "garden").display()
+        );
+        found.push(Problem::new(Topic::Journal, text));
+    }
+    found
 }
 
 /// The programs that this configuration needs later, each with its purpose.

@@ -66,6 +66,17 @@ pub(super) async fn restart(
     if let Some(reply) = body.obstacle(&published) {
         return reply.into();
     }
+    let checked = match body.schedule {
+        None => super::maintenance::check_restart(&shared, &published).await,
+        Some(_) => Ok(None),
+    };
+    let _passed = match checked {
+        Ok(passed) => passed,
+        Err(why) => {
+            tracing::warn!("not restarting: {why}");
+            return Answer::text(503, why);
+        }
+    };
     // The HA loop responds when the restart has ended. The time of its checkpoints grows with the database.
     let limit = if body.schedule.is_some() {
         LOOP_LIMIT

@@ -7,6 +7,7 @@ use super::extract::{Body, Parameters};
 use super::shared::Shared;
 use crate::clock;
 use crate::postgres::conf::ConfState;
+use crate::postgres::jobs::would_start::{Passed, check_in_advance};
 use crate::postgres::{Installed, connect, start_obstacle, upkeep};
 use axum::extract::State;
 use garden_report::rest::Published;
@@ -86,13 +87,7 @@ pub(super) async fn outlook(
     let running = sample(&shared.published()).is_some();
     let applied = running && timeout(APPLY_LIMIT, applied(&shared, revision)).await == Ok(Some(()));
     let (published, ctx) = (shared.published(), &shared.state.postgres);
-    let conf = published.postgres.conf.clone().unwrap_or_default();
-    let state = ConfState {
-        upstream: conf.upstream.clone(),
-        as_primary: conf.as_primary,
-        standby: !conf.as_primary,
-        ..ConfState::default()
-    };
+    let state = next_start(&published);
     let _turn = shared.maintenance.trial.lock().await;
     let obstacle = match running {
         true => start_obstacle(ctx, &state).await,
@@ -106,6 +101,31 @@ pub(super) async fn outlook(
         "installed_version": installed,
     });
     Answer::json(200, to_text(&document))
+}
+
+fn next_start(published: &Published) -> ConfState {
+    let conf = published.postgres.conf.clone().unwrap_or_default();
+    ConfState {
+        upstream: conf.upstream,
+        as_primary: conf.as_primary,
+        standby: !conf.as_primary,
+        ..ConfState::default()
+    }
+}
+
+/// Checks the restart of a running primary before its preparation begins. A standby has no preparation.
+pub(super) async fn check_restart(
+    shared: &Shared,
+    published: &Published,
+) -> Result<Option<Arc<Passed>>, String> {
+    let state = next_start(published);
+    if state.standby || sample(published).is_none_or(|sample| sample.in_recovery) {
+        return Ok(None);
+    }
+    let _turn = shared.maintenance.trial.lock().await;
+    check_in_advance(&shared.state.postgres, &state)
+        .await
+        .map(Some)
 }
 
 /// Waits until PostgreSQL has loaded the configuration, and the status has the pending restarts that follow from it.

@@ -8,6 +8,7 @@ use super::config_copies::restore_config_copies;
 use super::flush;
 use super::lost;
 use super::mark;
+use super::replace;
 use super::start;
 use super::stop::{self, Stop};
 use super::target_dir;
@@ -16,7 +17,7 @@ use crate::postgres::connect::lineage;
 use crate::postgres::connect::{self, ConninfoKind, Role};
 use crate::postgres::context::chain;
 use crate::postgres::context::progress;
-use crate::postgres::pgdata::{self, DurableState};
+use crate::postgres::pgdata::{self, DurableState, kept, places};
 use crate::postgres::shared::tool::Tool;
 use crate::postgres::shared::{JobCx, JobError};
 use garden_config::{CustomMethod, PostgresConfig, ReplicaMethod};
@@ -25,7 +26,7 @@ use proto::core::seen::{DataDir, Failure, JobEnd, LeftoverKind, Upstream};
 use proto::ids::MemberName;
 use std::ffi::OsString;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// How often `pg_basebackup` is tried before the next method.
@@ -47,18 +48,22 @@ pub(crate) async fn run(
     follow: &Upstream,
     basebackup_only: bool,
 ) -> Result<JobEnd, JobError> {
-    match pgdata::inspect(job.ctx()).await {
+    let found = pgdata::inspect(job.ctx()).await;
+    match &found {
         // The replica creation method decides whether files left by an earlier attempt are removed.
         DataDir::Empty | DataDir::Unfinished(_) => {}
         other => {
             return Err(JobError::other(format!(
                 "the data directory is not empty: {}",
-                pgdata::describe(&other)
+                pgdata::describe(other)
             )));
         }
     }
     // Before local data is deleted, another server must be shown to have it: the source, or without one the upstream.
     let witness = source.unwrap_or(follow);
+    if found.may_be_last_copy() {
+        check_first(job, source, witness, basebackup_only, By::Agent).await?;
+    }
     fill(job, source, follow, witness, basebackup_only, By::Agent).await
 }
 
@@ -73,23 +78,7 @@ pub(crate) async fn again(
     // Before PostgreSQL is stopped, check that the source answers and that the data may be removed.
     check_source(job, source).await?;
     let leader = leader_of_both(job, source, follow).await;
-    let plan = wipe::permitted(job, leader, Change::Replace(by))
-        .await?
-        .into_plan();
-    let config = job.ctx().config();
-    let first = methods(job, &config.postgresql, Some(source), basebackup_only);
-    if first.first() == Some(&ReplicaMethod::Basebackup) {
-        target_dir::see_to(job, |dir| target_dir::fillable(dir, true, BASEBACKUP)).await?;
-        let options = config.postgresql.basebackup_options.clone();
-        let in_the_way = move || Ok(plan.and_then(|plan| plan.in_the_way(&options)));
-        if let Some(beside) = job.blocking(in_the_way).await? {
-            return Err(JobError::other(format!(
-                "{BASEBACKUP} requires empty tablespace and WAL directories: move {} away",
-                beside.display()
-            ))
-            .of_place());
-        }
-    }
+    check_first(job, Some(source), leader, basebackup_only, by).await?;
     lost::keep(job, leader, by, &Stop::immediate()).await?;
     // S7: saving the WAL can take long, and the source or the leader may have failed meanwhile.
     check_source(job, source).await?;
@@ -97,6 +86,44 @@ pub(crate) async fn again(
     stop::halt(job, &Stop::immediate()).await?;
     // Nothing is deleted here: each replica creation method empties the directory or reuses its files.
     fill(job, Some(source), follow, leader, basebackup_only, by).await
+}
+
+/// Fails if the data may not be replaced, or if the first method is known to fail after the data is gone.
+async fn check_first(
+    job: &JobCx,
+    source: Option<&Upstream>,
+    witness: &Upstream,
+    basebackup_only: bool,
+    by: By,
+) -> Result<(), JobError> {
+    let permit = wipe::permitted(job, witness, Change::Replace(by)).await?;
+    let (plan, config) = (permit.into_plan(), job.ctx().config());
+    let source = source.filter(|source| source.streams());
+    let methods = methods(job, &config.postgresql, source, basebackup_only);
+    let copied = source.filter(|_| methods.first() == Some(&ReplicaMethod::Basebackup));
+    replace::check(job, copied).await?;
+    let (Some(source), Some(plan)) = (copied, plan) else {
+        return Ok(());
+    };
+    target_dir::see_to(job, |dir| target_dir::fillable(dir, true, BASEBACKUP)).await?;
+    let tablespaces = replace::tablespaces(job, source).await?;
+    target_dir::see_to(job, move |dir| {
+        let found = plan.in_the_way(configured_wal(&config.postgresql), &tablespaces);
+        let stays = |entry: &&PathBuf| !places::is_left_by_clone(dir, entry);
+        found.iter().find(stays).map_or(Ok(()), |entry| {
+            Err(io::Error::other(format!(
+                "{BASEBACKUP} requires empty tablespace and WAL directories: move {} away",
+                entry.display()
+            )))
+        })
+    })
+    .await
+}
+
+/// The `waldir` of the section `basebackup`.
+fn configured_wal(config: &PostgresConfig) -> Option<&Path> {
+    let mut options = config.basebackup_options.iter().rev();
+    options.find_map(|option| option.strip_prefix("--waldir=").map(Path::new))
 }
 
 /// Fails unless `source` accepts a replication connection now.
@@ -156,7 +183,7 @@ async fn fill(
         };
         // Guarantee S7: overwriting the files needs the same checks as removing them.
         let permit = wipe::permitted(job, witness, Change::Replace(by)).await?;
-        let copy = by_method(job, &config.postgresql, &method, &conninfo, permit);
+        let copy = by_method(job, &config.postgresql, &method, source, &conninfo, permit);
         match counted(job, &config.postgresql.data_dir, copy).await {
             Ok(()) => {
                 job.ctx().clashes.forget();
@@ -264,16 +291,25 @@ async fn by_method(
     job: &JobCx,
     config: &PostgresConfig,
     method: &ReplicaMethod,
+    source: Option<&Upstream>,
     conninfo: &str,
     permit: Permit,
 ) -> Result<(), JobError> {
     match method {
-        ReplicaMethod::Basebackup => basebackup(job, config, conninfo).await,
+        ReplicaMethod::Basebackup => {
+            let tablespaces = replace::tablespaces(job, source.unwrap_or(&Upstream::None)).await?;
+            basebackup(job, config, conninfo, tablespaces).await
+        }
         ReplicaMethod::Custom(custom) => by_command(job, config, custom, conninfo, permit).await,
     }
 }
 
-async fn basebackup(job: &JobCx, config: &PostgresConfig, conninfo: &str) -> Result<(), JobError> {
+async fn basebackup(
+    job: &JobCx,
+    config: &PostgresConfig,
+    conninfo: &str,
+    tablespaces: Vec<PathBuf>,
+) -> Result<(), JobError> {
     let mut tries = 0;
     loop {
         tries += 1;
@@ -281,7 +317,13 @@ async fn basebackup(job: &JobCx, config: &PostgresConfig, conninfo: &str) -> Res
         target_dir::see_to(job, |dir| target_dir::fillable(dir, false, BASEBACKUP)).await?;
         job.ctx().progress.begin(Kind::Clone);
         job.phase("basebackup").await;
-        let args = basebackup_args(config, conninfo);
+        let (dir, tablespaces) = (config.data_dir.clone(), tablespaces.clone());
+        let wal = configured_wal(config).map(Path::to_owned);
+        let begin = move || places::begin(&dir, wal.as_deref(), &tablespaces);
+        let mut args = basebackup_args(config, conninfo);
+        if let Some(wal) = job.blocking(begin).await? {
+            args.extend(["--waldir".into(), wal.into()]);
+        }
         let tool = Tool::new(job.ctx().bin(BASEBACKUP), args)
             .envs(connect::environment(config, Role::Replication))
             .measured(&job.ctx().progress)
@@ -330,7 +372,7 @@ async fn by_command(
     config: &PostgresConfig,
     method: &CustomMethod,
     conninfo: &str,
-    _permit: Permit,
+    permit: Permit,
 ) -> Result<(), JobError> {
     let overwrites = method.keep_data && pgdata::inspect(job.ctx()).await.may_be_last_copy();
     let kind = if overwrites {
@@ -340,12 +382,17 @@ async fn by_command(
     };
     let what = kind.text(&format!("by {}", method.name));
     if method.keep_data {
-        // Mark the directory as unfinished, because it is about to hold a mix of old and new files (S18).
-        let dir = config.data_dir.clone();
-        let mark = what.clone();
-        job.blocking(move || match pgdata::look(&dir) {
-            DataDir::Initialised => pgdata::mark_unfinished(&dir, &mark),
-            _ => Ok(()),
+        let (config, mark) = (job.ctx().config(), what.clone());
+        job.blocking(move || {
+            let dir = &config.postgresql.data_dir;
+            if let Some(plan) = permit.into_plan() {
+                replace::keep_and_lend(&config.postgresql, plan.wal.as_deref())?;
+            }
+            // Mark the directory as unfinished, because it is about to hold a mix of old and new files (S18).
+            match pgdata::look(dir) {
+                DataDir::Initialised => pgdata::mark_unfinished(dir, &mark),
+                _ => Ok(()),
+            }
         })
         .await?;
     } else {
@@ -391,7 +438,8 @@ fn method_words(method: &CustomMethod, scope: &str, data_dir: &str, conninfo: &s
 }
 
 /// Finishes a clone: replaces the cut-off (the recorded disconnection from an old leader) that was copied from the
-/// source with this member's own, restores missing configuration files, and removes the marker file.
+/// source with this member's own, restores missing configuration files, removes the marker file, and puts the member's
+/// own files back.
 async fn settle(job: &JobCx, cut_off: Option<proto::ids::Epoch>) -> Result<(), JobError> {
     let config = job.ctx().config();
     let pg = &config.postgresql;
@@ -413,10 +461,13 @@ async fn settle(job: &JobCx, cut_off: Option<proto::ids::Epoch>) -> Result<(), J
         for leftover in ["recovery.signal", "postmaster.pid", "promote"] {
             pgdata::remove_durably(&dir.join(leftover))?;
         }
+        kept::drop_copied_logs(&config.postgresql);
+        places::finish(&dir)?;
         // A `keep_data` method may have left the marker of an interrupted rewind in place.
         pgdata::clear_rewinding(&dir)?;
         pgdata::clear_unfinished(&dir)?;
-        pgdata::own_files::forget(&dir)
+        pgdata::own_files::forget(&dir)?;
+        replace::put_back(&dir)
     })
     .await
 }

@@ -1,6 +1,7 @@
 //! The jobs that change the local PostgreSQL or its data directory. One job runs at a time, and can be cancelled.
 //!
-//! * Creating and removing data: `bootstrap`, `clone`, `rewind`, [`wipe`]. `lost` first saves diverged WAL.
+//! * Creating and removing data: `bootstrap`, `clone`, `rewind`, [`wipe`]. `lost` first saves diverged WAL, and
+//!   `replace` the member's own files.
 //! * Changing the server's state: `start`, `stop`, `promote`, `follow`, [`copy_slots`].
 //! * Steps that also run outside a job: `reload`, `cut_off`, `gaps`.
 //!
@@ -21,6 +22,7 @@ pub(crate) mod mark;
 pub(crate) mod promote;
 pub(crate) mod reload;
 mod renumber;
+mod replace;
 pub(crate) mod rewind;
 pub(crate) mod senders;
 mod single_user;

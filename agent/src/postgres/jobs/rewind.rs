@@ -7,9 +7,11 @@
 use super::archive;
 use super::lost;
 use super::renumber;
+use super::replace;
 use super::single_user;
 use super::start::remove_signal_files;
 use super::stop::{self, Stop};
+use super::target_dir;
 use super::wipe::{self, By, Change, Permit};
 use crate::postgres::connect::lineage;
 use crate::postgres::connect::{self, ConninfoKind, Role};
@@ -44,6 +46,7 @@ pub(crate) async fn run(job: &JobCx, source: &Upstream) -> Result<JobEnd, JobErr
     // Save diverged WAL first, because the checkpoint of a shutdown or of crash recovery can remove segments.
     lost::keep(job, source, By::Agent, &stop).await?;
     stop::halt(job, &stop).await?;
+    target_dir::repair_mode(job).await?;
     if !tells_its_timeline(&controldata::read(job.ctx()).await?) {
         crash_recovery(job).await?;
     }
@@ -54,6 +57,7 @@ pub(crate) async fn run(job: &JobCx, source: &Upstream) -> Result<JobEnd, JobErr
     }
     archive::note_before_rewind(job).await;
     refuse_sockets(job, source).await?;
+    replace::check(job, Some(source)).await?;
     // S7: the steps above can take long, and the source may have been demoted meanwhile.
     let permit = wipe::permitted(job, source, Change::Rewind).await?;
     rewind(job, source, same_number, permit).await?;
@@ -182,10 +186,14 @@ async fn rewind(
     .dies_with_us();
     let dir = pg.data_dir.clone();
     let cut_off = pgdata::read_state(&dir).or_strictest().cut_off_epoch;
-    let marked = dir.clone();
+    let marked = config.clone();
     job.blocking(move || {
-        remove_signal_files(&marked)?;
-        pgdata::mark_rewinding(&marked)
+        let dir = &marked.postgresql.data_dir;
+        if let Err(err) = replace::keep_and_lend(&marked.postgresql, None) {
+            return replace::put_back(dir).and(Err(err));
+        }
+        remove_signal_files(dir)?;
+        pgdata::mark_rewinding(dir)
     })
     .await?;
     let renumbered_above = same_number.as_ref().map(|theirs| theirs.timeline);
@@ -218,7 +226,9 @@ async fn conclude(
                 result = output.last_words(),
                 "pg_rewind done"
             );
+            let config = job.ctx().config();
             job.blocking(move || {
+                pgdata::kept::drop_copied_logs(&config.postgresql);
                 if let Some(source) = renumbered_above {
                     renumber::clean_up(&dir, source)?;
                 }
@@ -251,7 +261,8 @@ async fn conclude(
 /// replayed the source's WAL.
 fn unmark(dir: &Path) -> std::io::Result<()> {
     std::fs::write(dir.join("standby.signal"), "")?;
-    pgdata::clear_rewinding(dir)
+    pgdata::clear_rewinding(dir)?;
+    replace::put_back(dir)
 }
 
 /// Warns while `pg_rewind` waits for `restore_command`, which it does silently and without a timeout. The command is

@@ -2,13 +2,14 @@
 //! PostgreSQL when the lease expires) launch it, wait until it accepts connections.
 
 use super::gaps;
+use super::replace;
 use super::start_errors;
 use super::stop;
 use super::target_dir;
 use super::target_timeline;
 use crate::postgres::conf::{self, ConfState};
 use crate::postgres::connect::{self, Role};
-use crate::postgres::context::chain;
+use crate::postgres::context::{PgContext, chain};
 use crate::postgres::pgdata;
 use crate::postgres::pgdata::history;
 use crate::postgres::shared::{JobCx, JobError, POLL, ProcessSet};
@@ -74,6 +75,7 @@ pub(crate) async fn launch(
     timeout: Duration,
 ) -> Result<JobEnd, JobError> {
     ready_to_start(job).await?;
+    repair(job).await?;
     job.shared.write_conf(state).await?;
     job.enter(Phase::Starting).await;
     ready_to_start(job).await?;
@@ -87,6 +89,7 @@ pub(crate) async fn launch_made(
     timeout: Duration,
 ) -> Result<JobEnd, JobError> {
     nothing_runs(job).await?;
+    repair(job).await?;
     job.shared.write_conf(state).await?;
     job.enter(Phase::Starting).await;
     start_postmaster(job, state, timeout).await
@@ -138,11 +141,28 @@ async fn save_config_copies(job: &JobCx) {
     }
 }
 
-/// Checks that no PostgreSQL process is running (S10) and that the data directory is complete (S18).
+/// Repairs what a crash, an interrupted job or the platform has left in the way.
+async fn repair(job: &JobCx) -> Result<(), JobError> {
+    target_dir::see_to(job, replace::put_back).await?;
+    target_dir::repair_mode(job).await?;
+    target_dir::remove_empty_locks(job).await
+}
+
+/// Checks that no PostgreSQL process is running (S10), and the [`conditions`].
 async fn ready_to_start(job: &JobCx) -> Result<(), JobError> {
     nothing_runs(job).await?;
-    match pgdata::inspect(job.ctx()).await {
-        DataDir::Initialised => target_dir::see_to(job, target_dir::startable).await,
+    conditions(job.ctx()).await
+}
+
+/// Checks that the data directory is complete (S18) and belongs to this user. A start and its prediction share this.
+pub(super) async fn conditions(ctx: &PgContext) -> Result<(), JobError> {
+    let dir = ctx.data_dir();
+    match pgdata::inspect(ctx).await {
+        DataDir::Initialised => {
+            let found = disk::on_disk(move || target_dir::foreign_owner(&dir)).await;
+            let refused = found.flatten().map(|why| JobError::other(why).of_place());
+            refused.map_or(Ok(()), Err)
+        }
         DataDir::Unfinished(what) => Err(JobError::Failed(Failure::HalfDone(what.into()))),
         other => Err(JobError::other(format!(
             "PostgreSQL cannot start in this data directory: {}",

@@ -1,18 +1,20 @@
 //! Prepares the data directory for `initdb`, `pg_basebackup` or a start, and explains what to change if it is
 //! unsuitable.
 
+use super::archive;
 use crate::postgres::pgdata;
+use crate::postgres::pgdata::own_files::{self, OF_FILE_SYSTEMS};
 use crate::postgres::pgdata::refused;
 use crate::postgres::shared::{JobCx, JobError};
 use nix::unistd::{Uid, geteuid};
 use std::fs::{self, DirBuilder, Permissions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-/// Entries that belong to the root of a file system and must stay. PostgreSQL tolerates them, but `initdb` and
-/// `pg_basebackup` require an empty directory.
-pub(crate) const OF_FILE_SYSTEMS: [&str; 4] = ["lost+found", ".snapshot", ".snapshots", ".zfs"];
+/// The rights with which PostgreSQL refuses a data directory (PostgreSQL source, `checkDataDir`).
+const FORBIDDEN: u32 = 0o027;
 
 /// The default size of a WAL segment in bytes.
 const SEGMENT: u64 = 16 << 20;
@@ -99,21 +101,90 @@ pub(crate) fn settle_mode(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Checks that PostgreSQL accepts the owner and the mode of the directory.
-pub(crate) fn startable(dir: &Path) -> io::Result<()> {
-    let meta = fs::metadata(dir)?;
-    let path = dir.display();
-    let (owner, me) = (Uid::from_raw(meta.uid()), geteuid());
-    let text = if owner != me {
-        let (owner, me) = (pgdata::user(owner), pgdata::user(me));
+/// Why PostgreSQL refuses the directory because of its owner.
+pub(crate) fn foreign_owner(dir: &Path) -> Option<String> {
+    let (owner, me) = (Uid::from_raw(fs::metadata(dir).ok()?.uid()), geteuid());
+    (owner != me).then(|| {
+        let (path, owner, me) = (dir.display(), pgdata::user(owner), pgdata::user(me));
         format!("{path} belongs to {owner}, and PostgreSQL runs as {me}: chown -R {me} {path}")
-    } else if meta.mode() & 0o027 != 0 {
-        let mode = meta.mode() & 0o777;
-        format!("PostgreSQL refuses {path} because of its mode {mode:04o}: chmod 0700 {path}")
-    } else {
-        return Ok(());
+    })
+}
+
+/// Whether `path` belongs to this user, and has one of the rights `bits`.
+fn grants(path: &Path, bits: u32) -> bool {
+    fs::metadata(path).is_ok_and(|meta| meta.uid() == geteuid().as_raw() && meta.mode() & bits != 0)
+}
+
+/// Whether the next start changes the modes of the directory and of its private keys.
+pub(crate) fn needs_repair(dir: &Path) -> bool {
+    grants(dir, FORBIDDEN)
+}
+
+/// Removes the rights that PostgreSQL refuses from the data directory and from private keys. Volume managers add them
+/// to all files of a volume.
+pub(crate) async fn repair_mode(job: &JobCx) -> Result<(), JobError> {
+    let config = job.ctx().config();
+    let revoke = |path: &Path, bits: u32| {
+        if !grants(path, bits) {
+            return Ok(());
+        }
+        let (old, shown) = (fs::metadata(path)?.mode() & 0o7777, path.display());
+        let new = old & !bits;
+        fs::set_permissions(path, Permissions::from_mode(new)).map_err(|err| {
+            io::Error::other(format!(
+                "PostgreSQL refuses {shown} because of its mode {old:04o}, which cannot be changed: {err}"
+            ))
+        })?;
+        tracing::warn!(
+            "changed the mode of {shown} from {old:04o}, which PostgreSQL refuses, to {new:04o}"
+        );
+        io::Result::Ok(())
     };
-    Err(io::Error::other(text))
+    see_to(job, move |dir| {
+        if !needs_repair(dir) {
+            return Ok(());
+        }
+        let named = config.postgresql.parameters.get("ssl_key_file");
+        let named = named.and_then(|path| path.as_str()).unwrap_or("server.key");
+        let named = Some(dir.join(named)).filter(|path| path.is_file());
+        // The directory comes last, so that an interrupted repair is repeated.
+        for key in own_files::keys(dir).into_iter().flatten().chain(named) {
+            // PostgreSQL reports a key that it needs and refuses.
+            let _ = revoke(&key, 0o077);
+        }
+        revoke(dir, FORBIDDEN)
+    })
+    .await
+}
+
+/// Removes the lock files of the server's sockets if a power cut has lost their contents. PostgreSQL refuses to start
+/// with them. The guardian does the same for `postmaster.pid`.
+pub(crate) async fn remove_empty_locks(job: &JobCx) -> Result<(), JobError> {
+    const NAME: &str = "unix_socket_directories";
+    let (config, dir) = (job.ctx().config(), job.ctx().data_dir());
+    let pid_file = dir.join("postmaster.pid");
+    let list = match config.postgresql.parameters.get(NAME) {
+        Some(list) => list.as_str().map(str::to_owned),
+        // Only a start after a crash waits for `postgres -C`.
+        None if job.blocking(move || Ok(pid_file.exists())).await? => {
+            archive::setting(job, NAME).await
+        }
+        None => None,
+    };
+    job.blocking(move || {
+        for sockets in list.iter().flat_map(|list| list.split(',')) {
+            let name = format!(".s.PGSQL.{}", config.postgresql.port);
+            let sockets = dir.join(sockets.trim().trim_matches('"'));
+            let lock = sockets.join(format!("{name}.lock"));
+            let is_empty = fs::read(&lock).is_ok_and(|text| text.iter().all(|byte| *byte == 0));
+            let is_stale = is_empty && UnixStream::connect(sockets.join(name)).is_err();
+            if is_stale && fs::remove_file(&lock).is_ok() {
+                tracing::info!("removed the empty lock file {}", lock.display());
+            }
+        }
+        Ok(())
+    })
+    .await
 }
 
 /// An error message if the disk has no space for another WAL segment, which PostgreSQL needs to start.
@@ -185,10 +256,9 @@ mod tests {
         for (inside, outside) in [(0o700, 0o700), (0o750, 0o750)] {
             mode(&dir, 0o755).expect("set");
             mode(&dir.join("global"), inside).expect("set");
-            let said = startable(&dir).expect_err("refused").to_string();
-            assert!(said.contains("mode 0755: chmod 0700"), "{said}");
+            assert!(needs_repair(&dir));
             settle_mode(&dir).expect("settled");
-            startable(&dir).expect("as PostgreSQL wants it");
+            assert!(!needs_repair(&dir));
             assert_eq!(fs::metadata(&dir).expect("there").mode() & 0o777, outside);
         }
     }

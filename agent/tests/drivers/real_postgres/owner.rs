@@ -171,18 +171,6 @@ fn a_rewind_can_use_the_archive_after_a_cut_off() {
     });
 }
 
-#[test]
-fn a_directory_that_postgresql_refuses_is_reported_with_advice() {
-    as_postgres(async {
-        let mut a = primary("a", 23760, "").await;
-        stop(&mut a).await;
-        fs::set_permissions(a.data(), Permissions::from_mode(0o755)).expect("set");
-        let end = a.job(Job::StartPrimary { timeout: TIMEOUT }).await;
-        let advice = format!("chmod 0700 {}", a.data().display());
-        assert!(said(&end).ends_with(&advice), "{end:?}");
-    });
-}
-
 /// Debian keeps `postgresql.conf` outside the data directory, and the file contains the paths of both directories. A
 /// clone copies the file to a member whose paths may differ.
 #[test]

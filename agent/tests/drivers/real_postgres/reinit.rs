@@ -32,7 +32,7 @@ async fn is_repaired(port: u16, extra: &str, damage: impl FnOnce(&Path)) {
 #[test]
 fn reinit_frees_a_full_disk() {
     let fill = |dir: &Path| {
-        let mut filler = std::fs::File::create(dir.join("filler")).expect("create");
+        let mut filler = std::fs::File::create(dir.join("pg_wal/filler")).expect("create");
         let err = std::io::copy(&mut std::io::repeat(0), &mut filler).expect_err("a small disk");
         assert_eq!(err.kind(), std::io::ErrorKind::StorageFull);
     };

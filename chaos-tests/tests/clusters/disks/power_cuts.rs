@@ -48,6 +48,53 @@ mod long {
     }
 
     #[test]
+    fn a_members_own_files_outlast_a_cut_in_a_rewind_and_in_a_clone() {
+        cluster_test("cut_in_replacement", async {
+            let cluster = builder(2)?.disks(true).prepare()?;
+            let (old, new) = (cluster.member(0)?, cluster.member(1)?);
+            let bin = cluster.binaries().postgres.display();
+            for program in ["pg_rewind", "pg_basebackup"] {
+                // Each stalls once, after its last write.
+                let script = format!(
+                    "#!/bin/sh\n{bin}/{program} \"$@\" || exit\nmkdir $0.stalls && exec sleep 600\nexit 0"
+                );
+                std::fs::write(old.dir.join("script"), script)?;
+                shell(old, &format!("install script {program}"))?;
+                old.edit(&json!({"postgresql": {"bin_name": {program: old.dir.join(program)}}}))?;
+            }
+            old.edit(&json!({"postgresql": {"remove_data_directory_on_rewind_failure": true}}))?;
+            start_leader(&cluster).await?;
+            new.start()?;
+            cluster.led_by(0).await?;
+            for member in cluster.members() {
+                let files = "cd disk/data; mkdir -p log; for f in server.key log/old.log";
+                shell(
+                    member,
+                    &format!("{files}; do echo {} >$f; done; sync -f .", member.name),
+                )?;
+            }
+            chaos_tests::steps::diverge(&cluster, 0).await?;
+            old.lose()?;
+            until("a new leader", || {
+                !new.data_dir().join("standby.signal").exists()
+            })
+            .await?;
+            for stalls in ["pg_rewind.stalls", "pg_basebackup.stalls"] {
+                old.start()?;
+                until(stalls, || old.dir.join(stalls).exists()).await?;
+                old.cut_power()?;
+            }
+            old.start()?;
+            cluster.led_by(1).await?;
+            for file in ["server.key", "log/old.log"] {
+                let owner = std::fs::read_to_string(old.data_dir().join(file))?;
+                ensure!(owner == "node1\n", "{file} is that of {owner}");
+            }
+            Ok(())
+        });
+    }
+
+    #[test]
     fn the_files_of_a_bootstrap_method_are_on_disk() {
         cluster_test("cut_after_bootstrap_method", async {
             let cluster = with_cold_copy(1).await?;

@@ -105,3 +105,22 @@ fn huge_pages_from_alter_system_are_an_obstacle() {
         is_refused(&cluster, "huge_pages is on").await
     });
 }
+
+/// Pages that are changed during the check would otherwise lengthen the shutdown, and poolers would hold clients for it.
+#[test]
+fn a_restart_is_checked_before_its_checkpoints() {
+    cluster_test("start_order", async {
+        const LAST: &str = "SELECT checkpoint_lsn FROM pg_control_checkpoint()";
+        let cluster = prepared(1, json!({}))?;
+        start(&cluster).await?;
+        let member = cluster.member(0)?;
+        shell(
+            &member.data_dir(),
+            "echo 'work_men = 1' >>postgresql.base.conf",
+        )?;
+        let before = member.sql(LAST).await?;
+        is_refused(&cluster, "work_men").await?;
+        ensure!(member.sql(LAST).await? == before, "there was a checkpoint");
+        Ok(())
+    });
+}

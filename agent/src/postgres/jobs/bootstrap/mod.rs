@@ -272,11 +272,15 @@ impl PasswordFile {
     fn new(password: &Secret) -> io::Result<Self> {
         let name = format!("garden-pw-{}-{:x}", std::process::id(), fastrand::u64(..));
         let path = std::env::temp_dir().join(name);
-        let mut file = fs::OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(&path)?;
+        let mut options = fs::OpenOptions::new();
+        let opened = options.write(true).create_new(true).mode(0o600).open(&path);
+        let mut file = opened.map_err(|err| {
+            let text = format!(
+                "could not create the temporary file {}: {err}. Make its directory writable, or set TMPDIR",
+                path.display()
+            );
+            io::Error::new(err.kind(), text)
+        })?;
         let kept = Self(path);
         file.write_all(password.reveal().as_bytes())?;
         file.write_all(b"\n")?;

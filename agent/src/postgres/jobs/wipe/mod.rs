@@ -10,6 +10,7 @@ mod plan;
 pub(crate) use plan::unescape;
 pub use plan::{Plan, empty, plan};
 
+use super::replace;
 use crate::postgres::connect::lineage;
 use crate::postgres::context::ProgramError;
 use crate::postgres::pgdata;
@@ -83,7 +84,7 @@ pub(crate) async fn data_dir(job: &JobCx, leader: &Upstream, by: By) -> Result<(
         return Err(Refused::InUse.into());
     }
     let Some(plan) = permitted(job, leader, Change::Replace(by)).await?.plan else {
-        return Ok(());
+        return job.blocking(move || pgdata::places::clear(&dir)).await;
     };
     job.phase("removing data directory").await;
     let (path, why) = (plan.dir.display(), plan.why);
@@ -91,9 +92,15 @@ pub(crate) async fn data_dir(job: &JobCx, leader: &Upstream, by: By) -> Result<(
         By::Operator => tracing::info!(%path, why, "emptying the data directory"),
         By::Agent => tracing::warn!(%path, why, "emptying the data directory"),
     }
-    // Use `dir` and not the plan's resolved path: a clone script's marker file is next to the configured path.
-    job.blocking(move || empty(&plan).and_then(|()| pgdata::outside::remove(&dir)))
-        .await
+    let config = job.ctx().config();
+    job.blocking(move || {
+        replace::keep_before_removal(&config.postgresql, plan.wal.as_deref())?;
+        empty(&plan)?;
+        // Use `dir` and not the plan's resolved path: `DATA_DIR.garden` is next to the configured path.
+        pgdata::outside::remove(&dir)?;
+        pgdata::places::clear(&dir)
+    })
+    .await
 }
 
 /// How the data would be changed.
@@ -114,7 +121,7 @@ pub(crate) struct Permit {
 }
 
 impl Permit {
-    /// Gives up the permit of a check in advance. Returns what a removal would delete.
+    /// Gives up the permit. Returns what a removal would delete.
     pub(crate) fn into_plan(self) -> Option<Plan> {
         self.plan
     }

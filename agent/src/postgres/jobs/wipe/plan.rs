@@ -1,8 +1,9 @@
 //! Determines which directories belong to a cluster, checks that they are safe to empty, and empties them.
 
 use super::Refused;
-use crate::postgres::jobs::target_dir::OF_FILE_SYSTEMS;
 use crate::postgres::pgdata;
+use crate::postgres::pgdata::own_files::OF_FILE_SYSTEMS;
+use crate::postgres::pgdata::places::{is_wal_name, remove_entries};
 use std::fs;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -25,15 +26,24 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// A file that will not be removed, and that would make `pg_basebackup` with these options fail. Does blocking I/O.
-    pub fn in_the_way(&self, options: &[String]) -> Option<PathBuf> {
-        if let Some(beside) = self.beside.first() {
-            return Some(beside.clone());
-        }
-        let wal = options
+    /// The files that will not be removed, and that would make `pg_basebackup` fail if it fills these directories. Does
+    /// blocking I/O.
+    pub fn in_the_way(&self, wal: Option<&Path>, tablespaces: &[PathBuf]) -> Vec<PathBuf> {
+        let entries = tablespaces
             .iter()
-            .rev()
-            .find_map(|option| option.strip_prefix("--waldir="))?;
+            .flat_map(fs::read_dir)
+            .flatten()
+            .flatten();
+        let stays = |entry: &PathBuf| {
+            fs::canonicalize(entry).is_ok_and(|entry| !self.tablespaces.contains(&entry))
+        };
+        let mut found = self.beside.clone();
+        found.extend(entries.map(|entry| entry.path()).filter(stays));
+        found.extend(wal.and_then(|wal| self.beside_wal(wal)));
+        found
+    }
+
+    fn beside_wal(&self, wal: &Path) -> Option<PathBuf> {
         let wal = fs::canonicalize(wal).ok()?;
         let emptied = self.wal.as_ref() == Some(&wal);
         let mut entries = fs::read_dir(wal).ok()?.flatten();
@@ -162,21 +172,6 @@ fn external_wal(dir: &Path) -> Result<Option<PathBuf>, Refused> {
     Ok(Some(target))
 }
 
-/// Whether a name belongs in `pg_wal`: a segment, a partial, backup or history file, or a directory of PostgreSQL, the agent or
-/// WAL-G.
-fn is_wal_name(name: &str) -> bool {
-    let stem = name.split('.').next().unwrap_or_default();
-    let hex = |len| stem.len() == len && stem.bytes().all(|b| b.is_ascii_hexdigit());
-    hex(24)
-        || (hex(8) && name.ends_with(".history"))
-        || matches!(
-            stem,
-            "archive_status" | "summaries" | "xlogtemp" | "garden" | "walg_data"
-        )
-        || name == ".wal-g"
-        || name.starts_with("RECOVERY")
-}
-
 /// Returns this major version's directories in all tablespaces, and the other entries there, such as leftovers of an
 /// upgrade.
 fn tablespaces(dir: &Path) -> Result<(Vec<PathBuf>, Vec<PathBuf>), Refused> {
@@ -243,22 +238,6 @@ pub fn empty(plan: &Plan) -> io::Result<()> {
         name != pgdata::UNFINISHED_FILE && !OF_FILE_SYSTEMS.contains(&name)
     })?;
     pgdata::clear_unfinished(&plan.dir)
-}
-
-/// Removes the entries that `wanted` selects, without following symbolic links.
-fn remove_entries(dir: &Path, wanted: impl Fn(&str) -> bool) -> io::Result<()> {
-    for entry in fs::read_dir(dir)? {
-        let entry = entry?;
-        if !wanted(&entry.file_name().to_string_lossy()) {
-            continue;
-        }
-        if entry.file_type()?.is_dir() {
-            fs::remove_dir_all(entry.path())?;
-        } else {
-            fs::remove_file(entry.path())?;
-        }
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ mod trial;
 
 pub use installed::Installed;
 
+use super::start;
 use crate::postgres::conf::hba;
 use crate::postgres::conf::settings;
 use crate::postgres::conf::{self, ConfState};
@@ -18,14 +19,60 @@ use crate::postgres::connect;
 use crate::postgres::context::{PgContext, SHORT_PROGRAM_LIMIT};
 use crate::postgres::shared::{JobCx, JobError, ProcessSet};
 use garden_client::disk;
+use garden_config::AgentConfig;
 use proto::core::seen::Upstream;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+/// Shows that a restart in this role and with this configuration was checked before its preparation.
+pub struct Passed {
+    config: Arc<AgentConfig>,
+    standby: bool,
+}
+
+/// The last such check. It counts only while its request holds it.
+static PASSED: Mutex<Weak<Passed>> = Mutex::new(Weak::new());
+
+/// Runs the checks of a restart while clients still work. After the checkpoints, they would lengthen both the pause of
+/// the poolers and the shutdown.
+///
+/// # Errors
+/// The message for the operator, if PostgreSQL would not start again.
+pub async fn check_in_advance(ctx: &PgContext, state: &ConfState) -> Result<Arc<Passed>, String> {
+    let (config, standby) = (ctx.config(), state.standby);
+    if let Some(what) = start_obstacle(ctx, state).await {
+        return Err(refusal(&what));
+    }
+    let passed = Arc::new(Passed { config, standby });
+    *PASSED.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(&passed);
+    Ok(passed)
+}
+
+fn has_passed(ctx: &PgContext, standby: bool) -> bool {
+    let last = PASSED
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .upgrade();
+    last.is_some_and(|last| last.standby == standby && Arc::ptr_eq(&last.config, &ctx.config()))
+}
+
+fn refusal(what: &str) -> String {
+    format!(
+        "PostgreSQL would not start again with its configuration, so it was not stopped: {what}"
+    )
+}
 
 /// Fails if PostgreSQL would not start again. Call it before stopping the server.
 pub(crate) async fn check(job: &JobCx, standby: bool, follow: &Upstream) -> Result<(), JobError> {
     let state = job.shared.conf_state(standby, follow);
     let obstacle = async {
         match job.shared.process_set() {
+            // Only the quick checks are repeated, for a file that was edited during the preparation.
+            ProcessSet::Alive(_) if has_passed(job.ctx(), standby) => {
+                let (directory, setting) =
+                    tokio::join!(bad_directory(job.ctx()), bad_setting(job.ctx()));
+                directory.or(setting)
+            }
             ProcessSet::Alive(_) => start_obstacle(job.ctx(), &state).await,
             // PostgreSQL is already down, so check only the files. The start itself tests the values.
             _ => bad_setting(job.ctx()).await,
@@ -34,21 +81,27 @@ pub(crate) async fn check(job: &JobCx, standby: bool, follow: &Upstream) -> Resu
     let refused = job.cancel.run_until_cancelled(obstacle).await;
     match refused.ok_or(JobError::Cancelled)? {
         None => Ok(()),
-        Some(what) => Err(JobError::other(format!(
-            "PostgreSQL would not start again with its configuration, so it was not stopped: {what}"
-        ))),
+        Some(what) => Err(JobError::other(refusal(&what))),
     }
 }
 
 /// Why PostgreSQL would not start again with the configuration for `state`. `None` if no reason is found.
 pub async fn start_obstacle(ctx: &PgContext, state: &ConfState) -> Option<String> {
     // The checks run concurrently, because a pooler may be holding clients meanwhile.
-    let (setting, rule, value) = tokio::join!(
+    let (directory, setting, rule, value) = tokio::join!(
+        bad_directory(ctx),
         bad_setting(ctx),
         bad_access_rule(ctx, settings::conf_role(state)),
         trial::obstacle(ctx, state)
     );
-    setting.or(rule).or(value)
+    directory.or(setting).or(rule).or(value)
+}
+
+async fn bad_directory(ctx: &PgContext) -> Option<String> {
+    start::conditions(ctx)
+        .await
+        .err()
+        .map(|err| err.to_string())
 }
 
 /// The first error in a file that the agent does not write. The agent's own file is rewritten before the start.

@@ -10,6 +10,7 @@ use super::libraries;
 use crate::postgres::conf::settings::{self, Settings};
 use crate::postgres::conf::{self, ConfState, escape};
 use crate::postgres::context::{PgContext, Printed, SHORT_PROGRAM_LIMIT};
+use crate::postgres::jobs::target_dir;
 use garden_client::disk;
 use garden_config::PostgresConfig;
 use nix::sys::memfd::{MFdFlags, memfd_create};
@@ -142,7 +143,10 @@ impl Trial<'_> {
     }
 
     /// The absolute paths of the TLS files. `None` without TLS, or with a passphrase command, which may ask a person.
+    /// Also `None` if the start will first repair the mode of the key.
     async fn tls_options(&self) -> Option<Vec<String>> {
+        let dir = self.ctx.data_dir();
+        disk::on_disk(move || (!target_dir::needs_repair(&dir)).then_some(())).await??;
         self.value("ssl").await.filter(|value| value == "on")?;
         self.value("ssl_passphrase_command")
             .await
