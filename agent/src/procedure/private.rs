@@ -79,7 +79,9 @@ impl Private {
             all.push("ssl=off".into());
         }
         all.push(format!("port={PORT}"));
-        all.push(match self.programs.ctx.major_version().await? {
+        let version = self.programs.ctx.major_version().await?;
+        all.extend((version >= 17).then(|| "transaction_timeout=0".into()));
+        all.push(match version {
             // Debian's directory for statistics would be shared with the running server.
             ..15 => "stats_temp_directory=pg_stat_tmp".into(),
             _ => "archive_library=".into(),

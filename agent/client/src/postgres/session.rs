@@ -130,7 +130,9 @@ async fn open(
                 config
                     .connect_raw(Startup::new(socket, replication), NoTls)
                     .await,
+                session.kind,
             )
+            .await
         }
         Address::Tcp(host, port) => {
             let socket = reach(host, *port)
@@ -147,7 +149,7 @@ async fn open(
             tune(&socket);
             let stream = Startup::new(socket, replication);
             if mode == TlsMode::Disable {
-                return hand_over(config.connect_raw(stream, NoTls).await);
+                return hand_over(config.connect_raw(stream, NoTls).await, session.kind).await;
             }
             let tls = session.tls(mode).await?;
             let mut maker = MakeRustlsConnect::new(tls);
@@ -166,7 +168,9 @@ async fn open(
                         },
                     )
                     .await,
+                session.kind,
             )
+            .await
         }
     }
 }
@@ -193,19 +197,28 @@ async fn reach(host: &str, port: u16) -> io::Result<TcpStream> {
 
 /// Spawns the task that performs the connection's I/O, and returns the client. The task exits when the client is
 /// dropped.
-fn hand_over<S, T>(
+async fn hand_over<S, T>(
     opened: Result<(Client, tokio_postgres::Connection<S, T>), tokio_postgres::Error>,
+    kind: SessionKind,
 ) -> Result<Client, ConnectError>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let (client, connection) = opened.map_err(|err| classify(&err))?;
+    let version = connection.parameter("server_version").unwrap_or_default();
+    let major = version.split(|c: char| !c.is_ascii_digit()).next();
+    let major: Option<u32> = major.and_then(|digits| digits.parse().ok());
     tokio::spawn(async move {
         if let Err(err) = connection.await {
             tracing::debug!(error = %err, "a session with PostgreSQL ended");
         }
     });
+    // This override cannot be a startup option, because older servers refuse the name.
+    if major >= Some(17) && matches!(kind, SessionKind::Superuser | SessionKind::Plain) {
+        let set = client.batch_execute("SET transaction_timeout = 0").await;
+        set.map_err(|err| classify(&err))?;
+    }
     Ok(client)
 }
 
@@ -415,7 +428,7 @@ mod tests {
         server.write_all(&password_request).await.expect("sent");
         let mut config = Config::new();
         config.user("a").ssl_mode(SslMode::Disable);
-        let result = hand_over(config.connect_raw(client, NoTls).await);
+        let result = hand_over(config.connect_raw(client, NoTls).await, SessionKind::Plain).await;
         assert!(matches!(
             result,
             Err(ConnectError::Denied(Cause::WrongPassword, _))

@@ -31,8 +31,12 @@ fn defaults_for_applications_do_not_apply_to_the_agent() {
         a.query("ALTER DATABASE postgres SET default_transaction_read_only = on")
             .await;
         a.query("CREATE ROLE needs_a_writing_superuser").await;
+        if a.ctx.major_version().await.expect("a version") >= 17 {
+            a.query("ALTER DATABASE postgres SET transaction_timeout = '1h'")
+                .await;
+        }
         let inherited = "SELECT string_agg(name, ',') FROM pg_settings \
-            WHERE name ~ '^(idle_.*|lock_timeout|exit_on_error)$' AND setting <> boot_val";
+            WHERE name ~ '^(idle_.*|lock_timeout|transaction_timeout|exit_on_error)$' AND setting <> boot_val";
         assert_eq!(a.query(inherited).await, None);
     });
 }
