@@ -129,3 +129,28 @@ fn among_200_databases_a_missing_library_is_found_and_the_busy_one_is_prewarmed(
         Ok(())
     });
 }
+
+/// The agent's safe `search_path` hides the function that the index needs.
+#[test]
+fn one_table_that_cannot_be_analyzed_does_not_leave_out_the_others() {
+    cluster_test("analyze_tables", async {
+        let cluster = prepared(1, json!({"autovacuum": "off"}))?;
+        start(&cluster).await?;
+        let leader = cluster.member(0)?;
+        for name in ["a", "bad", "c", "d"] {
+            let create = format!("CREATE TABLE {name} AS SELECT 'x'::text AS x");
+            leader.sql(&create).await?;
+        }
+        let index = "CREATE FUNCTION f(text) RETURNS text IMMUTABLE LANGUAGE sql AS 'SELECT $1'; \
+            CREATE INDEX ON bad (f(x)); CREATE FUNCTION g(text) RETURNS text LANGUAGE sql AS 'SELECT $1'; \
+            CREATE OR REPLACE FUNCTION f(text) RETURNS text IMMUTABLE LANGUAGE sql AS 'SELECT g($1)'";
+        leader.sql(index).await?;
+        let response = leader.ask("POST", "/garden/analyze", None).await?;
+        let analyzed = "SELECT count(*) FROM pg_stats WHERE schemaname = 'public'";
+        let count = leader.sql(analyzed).await?;
+        ensure!(count == "3", "{count} tables have statistics");
+        let is_named = response.status == 503 && response.body.contains("public.bad");
+        ensure!(is_named, "{}", response.body);
+        Ok(())
+    });
+}
