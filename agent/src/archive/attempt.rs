@@ -20,6 +20,12 @@ const IN_TRANSIT: u64 = 256;
 const COMMANDS: &str = "SELECT CASE WHEN pg_catalog.current_setting('archive_library', true) <> '' THEN '' \
     ELSE pg_catalog.current_setting('archive_command') END, pg_catalog.current_setting('restore_command')";
 
+const ONLY_IN_PLACE: &str = "Without %p, archive_command reads only what is still in pg_wal";
+
+fn takes_copies(command: &str) -> bool {
+    command.contains("%p") || archive::is_placeholder(command)
+}
+
 /// What one attempt passes on to the next.
 #[derive(Clone, Default)]
 pub(super) struct Course {
@@ -29,6 +35,8 @@ pub(super) struct Course {
     asked: Option<WalFile>,
     /// What the operator must do, without a command's output, which is not for everybody to read.
     pub advice: Option<String>,
+    /// Why the copies cannot be archived by the agents, however long they try.
+    pub limit: Option<&'static str>,
     logged: bool,
 }
 
@@ -57,6 +65,12 @@ impl Attempt {
         let before = self.ledger.clone();
         let Ok(Some((store, restore))) = tokio::time::timeout(LIMIT, self.commands()).await else {
             return (None, self.course);
+        };
+        self.course.limit = match store.as_str() {
+            // A standby may get its command only with a promotion.
+            "" if self.is_primary => Some("They have no archive_command to run"),
+            "" => None,
+            command => (!takes_copies(command)).then_some(ONLY_IN_PLACE),
         };
         self.look_for(&restore, &missing).await;
         let (until, tried) = (clock::now() + LIMIT, self.course.tried);
@@ -186,19 +200,14 @@ impl Attempt {
             return Err(String::from("this member has no archive_command"));
         }
         let (files, offered) = (self.files.clone(), name.to_owned());
-        let takes_copies = command.contains("%p") || archive::is_placeholder(command);
+        let takes_copies = takes_copies(command);
         let offer = move || {
             (takes_copies || files.is_in_place(&offered))
                 .then(|| files.offer(&offered))
                 .transpose()
         };
         let Some(path) = blocking(offer).await.map_err(|error| error.to_string())? else {
-            let advice = format!(
-                "Without %p, archive_command reads only pg_wal: archive the files in {} on {} by hand",
-                self.files.copies.display(),
-                self.ctx.config().name
-            );
-            return Err(self.course.advice.insert(advice).clone());
+            return Err(ONLY_IN_PLACE.into());
         };
         let stored = archive::store(&self.ctx.data_dir(), command, &path, name).await;
         let files = self.files.clone();

@@ -7,7 +7,7 @@ use proto::archive::{Debt, Ledger, Report, WalFile, archiver_of};
 use proto::ids::MemberName;
 use proto::time::MonoTime;
 use proto::wal::Timeline;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
@@ -95,7 +95,29 @@ impl Keeper {
         let are_held = debts.iter().all(is_held);
         self.ctx.archiving.state().are_held = are_held;
         self.ctx.archiving.state().owed = debts.iter().map(Debt::count).sum();
-        self.report(self.describe(&debts, are_held), now.since(since));
+        let prospect = match (are_held, self.repair.course.limit) {
+            (false, _) => "The running members do not have all of that WAL".into(),
+            (true, None) => {
+                "The agents have that WAL, and archive it as soon as archive_command accepts it"
+                    .into()
+            }
+            (true, Some(limit)) => {
+                let files = debts.iter().flat_map(|debt| debt.files());
+                let holders = files.filter_map(|file| archiver_of(file, leader, reports));
+                let places = self.copies_on(holders.collect(), me);
+                format!("The agents have that WAL. {limit}: archive the files in {places} by hand")
+            }
+        };
+        self.report(self.describe(&debts, &prospect), now.since(since));
+    }
+
+    /// Names the directories with the copies of these members. Another member's data directory is unknown.
+    fn copies_on(&self, holders: BTreeSet<&MemberName>, me: &MemberName) -> String {
+        let place = |name: &MemberName| match name == me {
+            true => format!("{} on {name}", self.files.copies.display()),
+            false => format!("DATA_DIR.garden/unarchived on {name}"),
+        };
+        Vec::from_iter(holders.into_iter().map(place)).join(" and ")
     }
 
     fn attempt(&self, server: &Server, reports: &BTreeMap<MemberName, Report>) -> Attempt {
@@ -133,7 +155,7 @@ impl Keeper {
         (state.gap, state.report.ledger) = (gap, self.ledger.clone());
     }
 
-    fn describe(&self, debts: &[Debt], are_held: bool) -> Option<String> {
+    fn describe(&self, debts: &[Debt], prospect: &str) -> Option<String> {
         let (first, last) = (
             self.ledger.name(debts.first()?.first),
             self.ledger.name(debts.last()?.last),
@@ -141,12 +163,6 @@ impl Keeper {
         let files = match debts.iter().map(Debt::count).sum::<u64>() {
             1 => first,
             count => format!("{count} files between {first} and {last}"),
-        };
-        let prospect = match are_held {
-            true => {
-                "The agents have that WAL, and archive it as soon as archive_command accepts it"
-            }
-            false => "The running members do not have all of that WAL",
         };
         let advice = self.repair.course.advice.as_ref();
         let advice = advice.map_or_else(String::new, |advice| format!(". {advice}"));

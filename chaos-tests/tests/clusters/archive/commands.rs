@@ -195,9 +195,9 @@ fn a_daemon_can_fetch_and_the_copies_that_it_cannot_store_are_named() {
             .await?;
             recycle(cluster, &names[3]).await?;
             hand_over(cluster, archive).await?;
-            reports(cluster, 1, &[("FAIL", "unarchived on node2 by hand")])
-                .await
-                .map(drop)
+            let said = reports(cluster, 1, &[("FAIL", "unarchived on node2 by hand")]).await?;
+            ensure!(!said.contains("as soon as"), "{said}");
+            Ok(())
         },
     );
 }
