@@ -144,7 +144,8 @@ async fn recover(
     system: SystemId,
 ) -> Result<Option<Timeline>> {
     let programs = &copy.programs;
-    let text = |time: Timestamp| time.strftime("%Y-%m-%d %H:%M:%S%.f+00").to_string();
+    // pgBackRest refuses more than six decimals.
+    let text = |time: Timestamp| time.strftime("%Y-%m-%d %H:%M:%S%.6f+00").to_string();
     let until = target.unwrap_or_else(Timestamp::now);
     fetch(programs, state, &text(until), system).await?;
     let backup = examine::backup_time(programs).await?;

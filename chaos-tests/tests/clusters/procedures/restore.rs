@@ -2,7 +2,7 @@
 
 use super::{builder, has_rows, refused, writer};
 use anyhow::{Context, Result, ensure};
-use chaos_tests::procedures::{restorable, shell, whole};
+use chaos_tests::procedures::{restorable, shell, spawn_ctl, whole};
 use chaos_tests::steps::BOOTSTRAP_LIMIT;
 use chaos_tests::{Binaries, Builder, Cluster, Member, cluster_test, wait};
 use serde_json::json;
@@ -83,6 +83,59 @@ fn the_archive_stays_complete_through_a_restore_on_a_standby() {
         }
         let findings = cluster.ctl(&["doctor"]).await?.1;
         ensure!(findings.contains("No problems found"), "{findings}");
+        Ok(())
+    });
+}
+
+/// A primary's shutdown waits for its archiver, and clients would wait with it.
+#[test]
+fn clients_keep_working_until_the_archive_has_caught_up() {
+    cluster_test("restore_slow_archive", async {
+        let cluster = restorable(builder()?.members(2)).await?;
+        let leader = whole(&cluster).await?;
+        leader.sql("CREATE TABLE orders (n int)").await?;
+        let time = leader.sql("SELECT now()").await?;
+        leader.sql("INSERT INTO orders VALUES (0)").await?;
+        let file: serde_json::Value =
+            serde_norway::from_str(&std::fs::read_to_string(&leader.config)?)?;
+        let method = file["garden"]["restore_method"].as_str();
+        let gate = leader.dir.join("gate");
+        let method = format!(
+            "touch {gate}; while test -e {gate}; do sleep 0.1; done; {}",
+            method.context("no method")?,
+            gate = gate.display()
+        );
+        let change = json!({"garden": {"restore_method": method}});
+        leader.reconfigure(&change).await?;
+        let (mut command, output) = spawn_ctl(&cluster, &["restore", "--to", &time, "--force"])?;
+        let printed = || std::fs::read_to_string(&output).unwrap_or_default();
+        wait::until("the restore method", BOOTSTRAP_LIMIT, || async {
+            gate.exists().then_some(()).ok_or_else(printed)
+        })
+        .await?;
+
+        let archiver = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'archiver'";
+        let archiver = leader.sql(archiver).await?;
+        shell(leader, &format!("kill -STOP {archiver}"))?;
+        for _ in 0..3 {
+            leader.sql("INSERT INTO orders VALUES (1)").await?;
+            leader.sql("SELECT pg_switch_wal()").await?;
+        }
+        std::fs::remove_file(&gate)?;
+        let (waits, stops) = ("WAL files are archived", "Stopping the cluster");
+        wait::until("the end of the copy", BOOTSTRAP_LIMIT, || async {
+            let text = printed();
+            (text.contains(waits) || text.contains(stops))
+                .then_some(())
+                .ok_or(text)
+        })
+        .await?;
+        ensure!(!printed().contains(stops), "{}", printed());
+        leader.sql("INSERT INTO orders VALUES (2)").await?;
+        shell(leader, &format!("kill -CONT {archiver}"))?;
+        let status = command.wait(BOOTSTRAP_LIMIT);
+        ensure!(status.is_some_and(|s| s.success()), "{}", printed());
+        ensure!(whole(&cluster).await?.sql(ORDERS).await? == "0");
         Ok(())
     });
 }
@@ -208,5 +261,18 @@ fn the_gardenctl_of_version_0_3_restores_with_current_agents() {
             .ctl_ok(&["restore", "--finish", "--force"])
             .await
             .map(drop)
+    });
+}
+
+#[test]
+fn pgbackrest_accepts_the_time_that_stands_for_latest() {
+    cluster_test("restore_latest", async {
+        let cluster = restorable(builder()?.members(1)).await?;
+        let leader = whole(&cluster).await?;
+        leader.sql("CREATE TABLE orders AS SELECT 1").await?;
+        cluster
+            .ctl_ok(&["restore", "--to", "latest", "--force"])
+            .await?;
+        leader.sql_until(ORDERS, "1").await
     });
 }
