@@ -1,4 +1,4 @@
-//! The etcd transactions that give a stopped cluster other data. `/record` stays, so the usual rules decide when the
+//! The etcd transactions that give a stopped cluster other data. `/record` keeps its owner and epoch, so the usual rules decide when the
 //! next leader may start.
 
 use super::Procedure;
@@ -108,6 +108,16 @@ pub fn adopt(
     txn.when
         .extend([keys.unchanged(Key::Record), Compare::Absent(Key::Leader)]);
     txn.then.extend(new_identity(keys.view, system));
+    // The end of the last leader's WAL belongs to the replaced data, and `leader` would wait for that member. The record
+    // of `leader` itself must stay older than `/initialize`, which lets upgraded data start without recovery.
+    let record = keys.view.record.as_ref().map(|entry| &entry.record);
+    if let Some(record) =
+        record.filter(|last| last.owner != *leader && last.final_position.is_some())
+    {
+        let mut record = record.clone();
+        (record.seq, record.final_position) = (record.seq.saturating_add(1), None);
+        txn.then.push(Op::put(Key::Record, record.to_value()));
+    }
     if keys.config.is_synchronous() {
         txn.then.retain(|op| *op != Op::Delete(Key::Sync));
         txn.then
@@ -134,4 +144,47 @@ pub fn set_strict(keys: Keys<'_>, strict: Option<bool>) -> Txn {
         vec![keys.unchanged(Key::Config)],
         vec![Op::put(Key::Config, Value::Object(document).to_string())],
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::dcs::Entry;
+    use crate::ids::Revision;
+    use crate::wal::Lsn;
+    use serde_json::json;
+
+    #[test]
+    fn another_leader_does_not_wait_for_the_wal_of_the_replaced_data() {
+        let mut record = json!({"v": 1, "epoch": 3, "owner": "a", "session": "s", "seq": 1, "state": "released",
+            "l_ms": 1000, "w_ms": 2000, "members": ["a", "b"], "final": [1, Lsn(1 << 30)]});
+        let mut snapshot = Snapshot::default();
+        let entry = Entry {
+            value: record.to_string(),
+            created: Revision(1),
+            modified: Revision(5),
+            lease: Default::default(),
+        };
+        snapshot.apply_put("record", entry);
+        let keys = Keys {
+            snapshot: &snapshot,
+            view: &ClusterView::read(&snapshot),
+            config: &ClusterConfig::default(),
+        };
+        let written = |leader: &str| {
+            let txn = adopt(keys, SystemId(7), (&leader.into(), &BTreeMap::new()), None);
+            txn.then.into_iter().find_map(|op| match op {
+                Op::Put {
+                    key: Key::Record,
+                    value,
+                    ..
+                } => serde_json::from_str::<Value>(&value).ok(),
+                _ => None,
+            })
+        };
+        assert_eq!(written("a"), None);
+        record["seq"] = 2.into();
+        record.as_object_mut().expect("a map").remove("final");
+        assert_eq!(written("b"), Some(record));
+    }
 }
