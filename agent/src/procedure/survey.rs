@@ -11,10 +11,13 @@ use nix::unistd::{AccessFlags, access};
 use proto::core::seen::Upstream;
 use proto::dcs::ClusterView;
 use proto::procedure::{Goal, Report};
+use serde_json::Value;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use tokio_postgres::Client;
+
+const LOCKS: &str = "max_locks_per_transaction";
 
 /// The longest directory whose sockets fit into `sockaddr_un`, in bytes.
 const SOCKET_DIR_MAX: usize = 92;
@@ -167,11 +170,34 @@ pub(super) async fn survey(
         report
             .notes
             .extend(shown.map(|(key, _, to)| format!("{key} becomes {}.", to.display())));
+        let from = programs.ctx.major_version().await?;
+        let locks = programs
+            .ctx
+            .config()
+            .postgresql
+            .parameters
+            .get(LOCKS)
+            .cloned();
+        report
+            .notes
+            .extend(fewer_locks(from, goal, locks.filter(|_| primary)));
         rehearsal::rehearse(programs, &mut state, primary, &mut report)
             .await
             .context("the rehearsal has failed")?;
     }
     Ok(report)
+}
+
+/// From version 19 on, the lock table cannot grow beyond its configured size. The agent doubles only its own default.
+fn fewer_locks(from: u32, goal: Goal, configured: Option<Value>) -> Option<String> {
+    let value = configured?.as_i64()?;
+    (from < 19 && matches!(goal, Goal::Upgrade(19..))).then(|| {
+        format!(
+            "From PostgreSQL 19 on, {LOCKS} = {value} allows about half as many locks. To keep their number, first run \
+             `gardenctl edit-config -p {LOCKS}={}` and `gardenctl roll`.",
+            value.saturating_mul(2)
+        )
+    })
 }
 
 /// A standby may stream over a connection that it could not open again.
@@ -385,4 +411,24 @@ async fn server(
         }));
     }
     Ok(primary)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_explicit_lock_limit_is_named_in_an_upgrade_across_version_19() {
+        let note = |from, to, value: Option<i64>| {
+            fewer_locks(from, Goal::Upgrade(to), value.map(Value::from))
+        };
+        assert!(note(15, 19, Some(64)).is_some_and(|text| text.contains("=128`")));
+        for silent in [
+            note(18, 19, None),
+            note(17, 18, Some(64)),
+            note(19, 20, Some(64)),
+        ] {
+            assert_eq!(silent, None);
+        }
+    }
 }
