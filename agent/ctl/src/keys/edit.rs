@@ -164,9 +164,15 @@ fn changed(before: &Map<String, Value>, args: &EditConfig) -> CtlResult<Map<Stri
         let Some((path, text)) = setting.split_once('=') else {
             return says(format!("Invalid parameter setting {given}"), SETTING);
         };
-        let value = yaml::from_str(text)
-            .or_else(|err| says(format!("Invalid parameter setting {given}: {err}"), SETTING))?;
-        merge::set(&mut document, &merge::split_path(path.trim()), value);
+        let path = merge::split_path(path.trim());
+        let is_parameter = matches!(path.as_slice(), ["postgresql", "parameters", _]);
+        let value = match yaml::from_str(text) {
+            // Values such as `%m [%p] ` are usual in PostgreSQL, and no parameter is a mapping.
+            Ok(Value::Object(_)) | Err(_) if is_parameter => Value::from(text),
+            Ok(value) => value,
+            Err(err) => return says(format!("Invalid parameter setting {given}: {err}"), SETTING),
+        };
+        merge::set(&mut document, &path, value);
     }
     Ok(document)
 }
