@@ -1,6 +1,5 @@
 //! What the commands work with: the configuration, etcd, the agents and the poolers.
 
-pub mod checkpoints;
 pub mod cluster;
 pub mod contacts;
 pub mod expired_keys;
@@ -8,8 +7,10 @@ pub mod held;
 pub mod order;
 pub mod patience;
 pub mod poolers;
+pub mod preparation;
 pub mod progress;
 pub mod records;
 pub mod requests;
 pub mod session;
 pub mod site_notes;
+pub mod wait;

@@ -20,7 +20,7 @@ pub struct Course {
     /// Leave out a member whose machine is lost or switched off. Can be repeated
     #[arg(long, value_name = "MEMBER")]
     pub without: Vec<String>,
-    /// How long a member may take to start, or to make progress in cloning
+    /// How long a member may take to start, or to make progress in cloning or archiving
     #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = clap::value_parser!(u64).range(1..=86400))]
     pub timeout: u64,
     #[command(flatten)]

@@ -1,15 +1,14 @@
 //! The stage `Stop`: parks all members, and commits. The leader stops first, so that the standbys get all its WAL.
 
 use super::run::{Run, facts, keys, primary};
-use crate::access::checkpoints;
 use crate::access::poolers::Poolers;
+use crate::access::preparation::Preparation;
+use crate::access::wait::Site;
 use crate::error::{CtlResult, says};
 use crate::say;
-use futures_util::future::join_all;
-use hyper::Method;
 use proto::dcs::Initialize;
 use proto::ids::MemberName;
-use proto::procedure::{ABSTENTION, Event, Step, commit};
+use proto::procedure::{ABSTENTION, Event, Stage, Step, commit};
 use proto::time::WallTime;
 use proto::wal::{Lsn, Timeline};
 use serde_json::{Value, json};
@@ -44,20 +43,18 @@ impl Run<'_> {
         }
         if primary(&self.cluster).is_some() {
             say!("Running checkpoints.");
-            let members = || {
-                self.cluster
-                    .members()
+            let cluster = &self.cluster;
+            let standbys = cluster.standbys();
+            let preparation = Preparation {
+                site: Site { session, cluster },
+                standbys: standbys
                     .filter(|(name, _)| self.agents.urls.contains_key(name))
+                    .collect(),
+                limit: self.timeout(),
+                is_repair: !self.procedure.goal.is_upgrade()
+                    || self.procedure.stage != Stage::Prepare,
             };
-            checkpoints::repeat(async || {
-                // A failure only makes the shutdown longer.
-                join_all(members().map(|(name, record)| {
-                    session.demand(name, record, Method::POST, "garden/checkpoint", None)
-                }))
-                .await;
-                Ok(())
-            })
-            .await?;
+            preparation.run().await?;
         }
         let mut poolers = self.poolers();
         if holds && poolers.is_empty() {

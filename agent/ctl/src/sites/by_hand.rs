@@ -2,9 +2,9 @@
 //! on standard error, because scripts parse the standard output of these commands.
 
 use super::proof;
-use super::wait::{self, Site};
 use crate::access::cluster::Cluster;
 use crate::access::session::Session;
+use crate::access::wait::{self, Site};
 use crate::error::{CtlResult, says};
 use crate::output::console::note;
 use proto::wal::Lsn;

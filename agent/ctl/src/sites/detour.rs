@@ -4,8 +4,8 @@
 //! The target cannot reconnect, because its address leads only to a primary.
 
 use super::record::{self, Record, STANDBY};
-use super::wait::{Site, number, text};
 use crate::access::cluster::Cluster;
+use crate::access::wait::{Site, number, text};
 use crate::error::CtlResult;
 use crate::say;
 use proto::wal::Lsn;

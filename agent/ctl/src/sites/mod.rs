@@ -15,12 +15,12 @@ mod proof;
 mod record;
 mod steps;
 mod survey;
-mod wait;
 mod way_back;
 
 use crate::access::cluster::Cluster;
 use crate::access::poolers::Poolers;
 use crate::access::session::Session;
+use crate::access::wait::{self, Site};
 use crate::args::{Global, Group, SwitchoverSite};
 use crate::error::{CtlError, CtlResult, chain, declined, says};
 use crate::output::console::confirm;
@@ -28,7 +28,6 @@ use crate::say;
 use plan::{Role, Step, Target};
 use record::{Record, Stage};
 use std::time::{Duration, Instant};
-use wait::Site;
 
 /// How long the target's etcd may take to respond while the command could go back instead.
 const TARGET_LIMIT: Duration = Duration::from_secs(3);

@@ -1,8 +1,8 @@
 //! The evidence that a demoted site has stopped writing, and that the other site has all of its WAL.
 
 use super::record::{KEY, Record, STANDBY};
-use super::wait::{Check, Site, number, text};
 use crate::access::contacts::Contacts;
+use crate::access::wait::{Check, Site, number, text};
 use proto::config::Tags;
 use proto::ids::MemberName;
 use proto::wal::{Lsn, Timeline};

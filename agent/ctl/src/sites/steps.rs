@@ -1,13 +1,13 @@
 //! Carries out the steps. Each one writes on the condition that the configuration from which it was derived is unchanged.
 
 use super::record::{self, KEY, Record, STANDBY, Stage};
-use super::wait::{self, Site, number, text};
 use super::{TARGET_LIMIT, detour, identity, proof, survey, way_back};
-use crate::access::checkpoints;
 use crate::access::poolers::Poolers;
+use crate::access::preparation::{Preparation, await_archiver};
+use crate::access::wait::{self, Site, number, text};
 use crate::args::SwitchoverSite;
 use crate::error::{CtlResult, says};
-use crate::roll::{command, steps::upkeep};
+use crate::roll::command;
 use crate::say;
 use garden_report::rest::MemberReport;
 use serde_json::{Map, Value, json};
@@ -19,15 +19,20 @@ pub const ROLE_LIMIT: Duration = Duration::from_secs(90);
 const EXPLAIN: &str =
     "`gardenctl explain` in that site shows why. Run this command again afterwards";
 
-/// Shortens the shutdown by checkpoints, and stores the record.
+/// Shortens the shutdown, and stores the record.
 pub async fn prepare(
     source: Site<'_>,
     target: Site<'_>,
     args: &SwitchoverSite,
     poolers: &Poolers,
 ) -> CtlResult<Record> {
-    checkpoints::repeat(async || checkpoint(source).await).await?;
-    await_archiver(source, args).await?;
+    let preparation = Preparation {
+        site: source,
+        standbys: Vec::new(),
+        limit: Duration::from_secs(args.timeout),
+        is_repair: false,
+    };
+    preparation.run().await?;
     let timeline = survey::caught_up(source, target, args).await?;
     let record = Record {
         id: format!("{:016x}", fastrand::u64(..)),
@@ -43,51 +48,6 @@ pub async fn prepare(
     Ok(record)
 }
 
-async fn checkpoint(source: Site<'_>) -> CtlResult<()> {
-    if let Some(leader) = source.cluster.leader_member() {
-        let response = upkeep(source.session, leader, "checkpoint").await?;
-        if !response.status.is_success() {
-            return says(
-                format!(
-                    "{} has not run the checkpoint (status {})",
-                    leader.0,
-                    response.status.as_u16()
-                ),
-                "check the log of its agent, and that it has the version of this program",
-            );
-        }
-    }
-    Ok(())
-}
-
-/// The primary's shutdown would wait for its archiver, and so would the way back. Waits for as long as the backlog shrinks.
-async fn await_archiver(source: Site<'_>, args: &SwitchoverSite) -> CtlResult<()> {
-    let mut fewest = u64::MAX;
-    // A busy primary often has one file in progress.
-    while fewest > 1 {
-        let has_shrunk = async || {
-            let (_, report) = source.leader("garden/archiver").await?;
-            // An older agent does not report the number.
-            match number(&report, "/awaited_files").unwrap_or(0) {
-                files if files < fewest => Ok(files),
-                files => Err(format!("{files} WAL files wait")),
-            }
-        };
-        let files = wait::until(Duration::from_secs(args.timeout), has_shrunk)
-            .await
-            .or_else(|why| {
-                says(
-                    format!("the archive does not catch up: {why}"),
-                    "check archive_command, or wait for less load",
-                )
-            })?;
-        if std::mem::replace(&mut fewest, files) == u64::MAX && files > 1 {
-            say!("Waiting until {files} WAL files are archived.");
-        }
-    }
-    Ok(())
-}
-
 /// Holds the clients, and makes the source a standby cluster.
 pub async fn demote(
     source: Site<'_>,
@@ -96,7 +56,7 @@ pub async fn demote(
     record: &Record,
 ) -> CtlResult<()> {
     // The record may be from a run that was interrupted long ago.
-    await_archiver(source, args).await?;
+    await_archiver(source, Duration::from_secs(args.timeout)).await?;
     if survey::caught_up(source, target, args).await? != record.timeline {
         return says(proof::FAILED_OVER, "run the command again");
     }

@@ -2,9 +2,9 @@
 
 use super::proof;
 use super::record::{Record, promoted};
-use super::wait::{self, Site, number};
 use crate::access::cluster::Cluster;
 use crate::access::poolers::Poolers;
+use crate::access::wait::{self, Site, number};
 use crate::args::SwitchoverSite;
 use crate::error::{CtlResult, says};
 use crate::output::console;

@@ -6,7 +6,7 @@
 use super::proof;
 use super::record;
 use super::steps::ROLE_LIMIT;
-use super::wait::{self, Check, Site, number};
+use crate::access::wait::{self, Check, Site, number};
 use crate::error::{CtlResult, says};
 use proto::config::{ClusterConfig, Tags};
 use proto::core::judge::election::{self, Race};
