@@ -4,7 +4,13 @@ use garden_client::etcd::EtcdError;
 use garden_client::http::HttpError;
 use garden_client::tls::TlsError;
 use garden_config::ConfigError;
+use proto::lease::peer::Identity;
 use std::io;
+
+/// The server that has responded at a member's REST address, although it is not that member.
+#[derive(Debug, thiserror::Error)]
+#[error("its address belongs to {0}")]
+pub struct Stranger(pub Identity);
 
 /// Why a command has failed.
 #[derive(Debug, thiserror::Error)]
@@ -49,6 +55,14 @@ pub enum CtlError {
         /// The underlying error.
         source: HttpError,
     },
+    /// The agent of a member has not proved its identity, so the request was not sent.
+    #[error("member {member} is not accessible")]
+    Unproven {
+        /// The name of the member.
+        member: String,
+        /// A [`Stranger`], or why there was no response.
+        source: Box<dyn std::error::Error + Send + Sync>,
+    },
     /// An I/O error on the terminal or a file.
     #[error("{what}")]
     Io {
@@ -74,6 +88,16 @@ impl From<TlsError> for CtlError {
 }
 
 impl CtlError {
+    /// Why a request to a member has failed, without the member's name.
+    pub fn cause(&self) -> String {
+        std::error::Error::source(self).map_or_else(|| self.to_string(), chain)
+    }
+
+    /// Whether a member's address leads to another server.
+    pub fn is_stranger(&self) -> bool {
+        matches!(self, Self::Unproven { source, .. } if source.is::<Stranger>())
+    }
+
     /// The recommended action. `None` if the operator has cancelled, or if the output already contains advice.
     pub fn advice(&self) -> Option<&str> {
         Some(match self {
@@ -114,6 +138,13 @@ impl CtlError {
                     "the request may have been carried out: check `gardenctl list` before you repeat it"
                 }
             },
+            Self::Unproven { .. } if self.is_stranger() => {
+                "the request was not sent. Set restapi.connect_address in that member's file to an address at which \
+                 the other machines reach it, and reload its agent there"
+            }
+            Self::Unproven { .. } => {
+                "the request was not sent, because the agent has not confirmed its name. See its log"
+            }
             Self::Io { .. } => "check that the path exists and that you may use it",
         })
     }

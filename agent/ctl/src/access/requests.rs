@@ -5,7 +5,7 @@ use crate::access::cluster::Cluster;
 use crate::access::contacts::{self, Contacts};
 use crate::access::session::Session;
 use crate::args::Group;
-use crate::error::chain;
+use crate::error::{Stranger, chain};
 use crate::output::console;
 use garden_client::etcd::EtcdClient;
 use garden_client::http::{HttpError, HttpResponse, sibling_url};
@@ -234,11 +234,16 @@ pub fn report(response: &HttpResponse) -> Option<MemberReport> {
     Some(MemberReport::parse(&response.json().ok()?))
 }
 
-/// Summarizes a failed request to a member: the error message, and whether TLS caused it.
+/// Summarizes a failed request to a member: the error message, and whether TLS or a wrong address caused it.
 pub fn no_report(err: &HttpError) -> NoReport {
+    let stranger = match err {
+        HttpError::Broken(cause) => cause.downcast_ref::<Stranger>(),
+        _ => None,
+    };
     NoReport {
-        error: chain(err),
+        error: stranger.map_or_else(|| chain(err), Stranger::to_string),
         tls: garden_client::http::tls_failure(err).is_some(),
+        stranger: stranger.is_some(),
     }
 }
 
@@ -249,9 +254,7 @@ fn from_member(
 ) -> Result<HttpResponse, HttpError> {
     let found = Identity::of_status(&status(&response).unwrap_or_default());
     match peer::ClusterIdentity::of(scope, None).is_stranger(name, &found) {
-        true => Err(HttpError::Broken(
-            format!("its address belongs to {found}").into(),
-        )),
+        true => Err(HttpError::Broken(Box::new(Stranger(found)))),
         false => Ok(response),
     }
 }

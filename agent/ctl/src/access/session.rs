@@ -4,7 +4,7 @@ use crate::access::cluster::{Cluster, ETCD_LIMIT};
 use crate::access::contacts;
 use crate::access::expired_keys;
 use crate::args::{Global, Group};
-use crate::error::{CtlError, CtlResult, says};
+use crate::error::{CtlError, CtlResult, Stranger, says};
 use garden_client::etcd::old_store::OldStore;
 use garden_client::etcd::{EtcdClient, EtcdError};
 use garden_client::http::{HttpClient, HttpError, HttpOptions, HttpResponse, sibling_url};
@@ -13,8 +13,10 @@ use hyper::Method;
 use nix::unistd::{AccessFlags, access};
 use proto::dcs::{Keyspace, MemberRecord};
 use proto::ids::MemberName;
+use proto::lease::peer::{ClusterIdentity, Identity};
 use serde_json::{Map, Value};
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 /// Timeout of etcd for read-only commands, after which the state is requested from the members.
@@ -25,7 +27,7 @@ const GLANCE_LIMITS: (Duration, Duration) =
     (Duration::from_millis(300), Duration::from_millis(900));
 
 /// Timeout of a restart request, which blocks until PostgreSQL has written its checkpoint and started again.
-pub const RESTART_LIMIT: Duration = Duration::from_secs(3600);
+const RESTART_LIMIT: Duration = Duration::from_secs(3600);
 
 /// Timeout of other actions. An agent waits for a switchover for twice `loop_wait`, and for at least 20 s.
 pub const REQUEST_LIMIT: Duration = Duration::from_secs(300);
@@ -34,7 +36,10 @@ pub const REQUEST_LIMIT: Duration = Duration::from_secs(300);
 pub const QUESTION_LIMIT: Duration = Duration::from_secs(5);
 
 /// A long request is given up when its agent has shown no sign of life for this long.
-const SILENCE_LIMIT: Duration = Duration::from_secs(30);
+pub const SILENCE_LIMIT: Duration = Duration::from_secs(30);
+
+/// How an agent's response begins while `upgrade` or `restore` has parked it.
+const PARKED: &str = "this member is parked";
 
 /// Number of retries after a connection has failed or was broken.
 const RETRIES: u32 = 3;
@@ -53,6 +58,8 @@ pub struct Session {
     http: HttpClient,
     local: LocalConfig,
     own_agent: Option<String>,
+    /// The cluster that was opened last. Only commands that change nothing open several.
+    subject: Mutex<ClusterIdentity>,
 }
 
 impl Session {
@@ -88,6 +95,7 @@ impl Session {
         let http = HttpClient::new(&HttpOptions::for_operator(&config.ctl))?;
         Ok(Self {
             http,
+            subject: Mutex::default(),
             own_agent: own_agent(local.doc()),
             local,
             config,
@@ -223,6 +231,9 @@ impl Session {
                 "use the name that the configuration has as scope",
             );
         }
+        // The system identifier is not compared: `reinit` and `upgrade` address members whose data has another one.
+        *self.subject.lock().unwrap_or_else(PoisonError::into_inner) =
+            ClusterIdentity::of(scope, None);
         Ok(EtcdClient::open(
             &self.config.etcd,
             self.keyspace(scope, group.group),
@@ -250,7 +261,8 @@ impl Session {
         }
     }
 
-    /// Sends a request to the agent of a member. `endpoint` replaces the path of its `api_url`.
+    /// Sends a request to the agent of a member. `endpoint` replaces the path of its `api_url`. A request that
+    /// changes something belongs in [`Self::demand`].
     pub async fn request(
         &self,
         record: &MemberRecord,
@@ -292,7 +304,7 @@ impl Session {
 
     /// Sends a `POST` whose duration grows with the database. garden-agent ends such work when it makes no progress, so
     /// it is awaited for as long as it responds to other requests. Patroni gets `limit`.
-    pub async fn await_work(
+    async fn await_work(
         &self,
         record: &MemberRecord,
         endpoint: &str,
@@ -321,7 +333,47 @@ impl Session {
         }
     }
 
-    /// Sends a request, and fails the command if the member does not respond.
+    /// Fails unless the server at the member's address is that member of this cluster. Two members can publish the same
+    /// address, and another cluster can inherit it. The status is the only proof that Patroni gives, too.
+    async fn prove(
+        &self,
+        name: &MemberName,
+        record: &MemberRecord,
+        limit: Duration,
+    ) -> CtlResult<()> {
+        let member = name.to_string();
+        let source: Box<dyn std::error::Error + Send + Sync> =
+            match self.request(record, Method::GET, None, None, limit).await {
+                Ok(response) => {
+                    let status = response.json().unwrap_or_default();
+                    let found = status
+                        .as_object()
+                        .map(Identity::of_status)
+                        .unwrap_or_default();
+                    let subject = self.subject.lock().unwrap_or_else(PoisonError::into_inner);
+                    if subject.is_member(name, &found) {
+                        return Ok(());
+                    }
+                    match response.status.as_u16() {
+                        // A parked agent has no status. It accepts only the steps that its own cluster's `/procedure`
+                        // permits, and it has proved its name before it was parked.
+                        503 if response.text().starts_with(PARKED) => return Ok(()),
+                        code @ 500.. if found.scope.is_none() => {
+                            format!("status {code} and no status document").into()
+                        }
+                        _ => Box::new(Stranger(found)),
+                    }
+                }
+                Err(source @ (HttpError::Connect { .. } | HttpError::Url(_))) => {
+                    return Err(CtlError::Member { member, source });
+                }
+                Err(source) => Box::new(source),
+            };
+        Err(CtlError::Unproven { member, source })
+    }
+
+    /// Sends a request, and fails the command if the member does not respond. A request that changes something is sent
+    /// only after the member has proved its identity.
     pub async fn demand(
         &self,
         name: &MemberName,
@@ -330,15 +382,22 @@ impl Session {
         endpoint: &str,
         body: Option<String>,
     ) -> CtlResult<HttpResponse> {
+        let limit = match (&method, endpoint) {
+            (&Method::POST, "restart") => RESTART_LIMIT,
+            (&Method::POST, "garden/procedure") => SILENCE_LIMIT,
+            (&Method::DELETE, "switchover") => QUESTION_LIMIT,
+            _ => REQUEST_LIMIT,
+        };
+        if method != Method::GET {
+            self.prove(name, record, limit.min(SILENCE_LIMIT)).await?;
+        }
         let answer = match (&method, endpoint) {
-            (&Method::POST, "restart") => {
-                self.await_work(record, endpoint, body, RESTART_LIMIT).await
-            }
-            (&Method::POST, "switchover" | "garden/checkpoint" | "garden/analyze") => {
-                self.await_work(record, endpoint, body, REQUEST_LIMIT).await
-            }
+            (
+                &Method::POST,
+                "restart" | "switchover" | "failover" | "garden/checkpoint" | "garden/analyze",
+            ) => self.await_work(record, endpoint, body, limit).await,
             _ => {
-                self.request(record, method, Some(endpoint), body, REQUEST_LIMIT)
+                self.request(record, method, Some(endpoint), body, limit)
                     .await
             }
         };

@@ -2,9 +2,9 @@
 
 use crate::access::cluster::Cluster;
 use crate::access::progress::Progress;
-use crate::access::session::{REQUEST_LIMIT, Session};
+use crate::access::session::Session;
 use crate::args::{Failover, Switchover};
-use crate::error::{CtlResult, chain, declined, says};
+use crate::error::{CtlError, CtlResult, declined, says};
 use crate::output::console::{self, confirm, prompt};
 use crate::reports::members;
 use crate::roll::survey;
@@ -15,6 +15,7 @@ use garden_report::overview::{WayOut, differences};
 use garden_report::rest::json::to_text;
 use garden_report::rest::live::SILENT;
 use garden_report::rest::stamp::Stamp;
+use hyper::Method;
 use proto::config::Tags;
 use proto::core::judge::failsafe;
 use proto::dcs::{FailoverRecord, Key, MemberRecord, Op, Txn};
@@ -333,7 +334,7 @@ async fn go(
     let answer = match answer {
         Ok(answer) => answer,
         Err(err) => {
-            tracing::error!("{}", chain(&err));
+            tracing::error!("{}", err.cause());
             refuse_second_primary(cluster, &request)?;
             tracing::warn!("Failing over to DCS");
             write_key(cluster, &request).await?;
@@ -442,7 +443,7 @@ async fn ask(
     session: &Session,
     cluster: &Cluster,
     request: &OperatorRequest,
-) -> Result<HttpResponse, HttpError> {
+) -> CtlResult<HttpResponse> {
     let candidate = request
         .candidate
         .as_deref()
@@ -455,8 +456,11 @@ async fn ask(
     let leader = cluster
         .leader_member()
         .filter(|(_, record)| !is_bypassed(record));
-    let Some((_, record)) = leader.or(candidate) else {
-        return Err(HttpError::Url(String::new()));
+    let Some((name, record)) = leader.or(candidate) else {
+        return Err(CtlError::Member {
+            member: request.candidate.clone().unwrap_or_default(),
+            source: HttpError::Url(String::new()),
+        });
     };
     let mut body = Map::new();
     body.insert("candidate".into(), json!(request.candidate));
@@ -475,7 +479,8 @@ async fn ask(
     if record.capabilities.is_some() {
         body.insert("wait".into(), json!(true));
     }
-    let send = |endpoint| session.await_work(record, endpoint, Some(to_text(&body)), REQUEST_LIMIT);
+    let send =
+        |endpoint| session.demand(name, record, Method::POST, endpoint, Some(to_text(&body)));
     let answer = send(request.kind.name()).await?;
     // Very old versions of Patroni have only `/failover`.
     let unknown = answer.status.as_u16() == 501

@@ -3,12 +3,12 @@
 use crate::access::cluster::Cluster;
 use crate::access::order;
 use crate::access::progress::Progress;
-use crate::access::session::{QUESTION_LIMIT, Session};
+use crate::access::session::Session;
 use crate::actions::reinit_wait::wait_for_copies;
 use crate::actions::restarts;
 use crate::actions::select::{Chosen, Purpose, choose, confirmed, names};
 use crate::args::{Flush, Group, Reinit, Reload, Restart, Role};
-use crate::error::{CtlError, CtlResult, chain, declined, says};
+use crate::error::{CtlError, CtlResult, declined, says};
 use crate::output::console::{self, confirm, prompt};
 use crate::say;
 use clap::CommandFactory;
@@ -205,12 +205,14 @@ pub async fn reload(session: &Session, args: Reload) -> CtlResult<()> {
         let answer = match answer.await {
             Ok(answer) => answer,
             // Continue with the other members: a reload is harmless, and they may need it.
-            Err(CtlError::Member { source, .. }) => {
-                say!("Failed: reload for member {name}, {}", chain(&source));
+            Err(err) => {
+                say!("Failed: reload for member {name}, {}", err.cause());
+                err.advice()
+                    .filter(|_| err.is_stranger())
+                    .inspect(|advice| console::hint(advice));
                 silent = true;
                 continue;
             }
-            Err(other) => return Err(other),
         };
         say!(
             "{}",
@@ -404,19 +406,11 @@ async fn flush_switchover(session: &Session, scope: &str, group: Group) -> CtlRe
         return Ok(());
     }
     for (name, record) in cluster.leader_first() {
-        let answer = session
-            .request(
-                record,
-                Method::DELETE,
-                Some("switchover"),
-                None,
-                QUESTION_LIMIT,
-            )
-            .await;
-        let answer = match answer {
+        let answer = session.demand(name, record, Method::DELETE, "switchover", None);
+        let answer = match answer.await {
             Ok(answer) => answer,
             Err(err) => {
-                tracing::warn!("{}", crate::error::chain(&err));
+                tracing::warn!("{}", err.cause());
                 tracing::warn!("Member {name} is not accessible");
                 continue;
             }
@@ -445,14 +439,8 @@ async fn flush_switchover(session: &Session, scope: &str, group: Group) -> CtlRe
 /// The leader's response if it has cancelled a switchover. Only the leader knows whether its primary still runs.
 async fn cancel_preparation(session: &Session, cluster: &Cluster) -> Option<String> {
     cluster.view.failover.as_ref()?;
-    let (_, leader) = cluster.leader_member()?;
-    let request = session.request(
-        leader,
-        Method::DELETE,
-        Some("switchover"),
-        None,
-        QUESTION_LIMIT,
-    );
+    let (name, leader) = cluster.leader_member()?;
+    let request = session.demand(name, leader, Method::DELETE, "switchover", None);
     let response = request.await.ok()?;
     response.status.is_success().then(|| response.text())
 }

@@ -1,10 +1,10 @@
 //! `pause` and `resume`, `demote-cluster` and `promote-cluster`: an agent is asked to change the dynamic configuration.
 
 use crate::access::cluster::Cluster;
-use crate::access::session::{REQUEST_LIMIT, Session};
+use crate::access::session::Session;
 use crate::args::Resume;
 use crate::args::{DemoteCluster, Group, Pause, PromoteCluster};
-use crate::error::{CtlError, CtlResult, chain, declined, says};
+use crate::error::{CtlError, CtlResult, declined, says};
 use crate::output::console::{self, confirm};
 use crate::reports::members;
 use crate::sites::by_hand;
@@ -51,18 +51,10 @@ async fn set(session: &Session, args: Pause, wanted: bool, through_primary: bool
     };
     let members = cluster.leader_first().into_iter();
     for (name, record) in members.filter(|(name, _)| primary.is_none_or(|only| only == *name)) {
-        let answer = session
-            .request(
-                record,
-                Method::PATCH,
-                Some("config"),
-                Some(body.clone()),
-                REQUEST_LIMIT,
-            )
-            .await;
-        match answer {
+        let answer = session.demand(name, record, Method::PATCH, "config", Some(body.clone()));
+        match answer.await {
             Err(err) => {
-                tracing::warn!("{}", chain(&err));
+                tracing::warn!("{}", err.cause());
                 tracing::warn!("Member {name} is not accessible");
             }
             Ok(answer) if answer.status.as_u16() == 200 => {
@@ -286,16 +278,11 @@ async fn change_cluster(
             ),
         }
     };
-    let answer = session
-        .request(
-            record,
-            Method::PATCH,
-            Some("config"),
-            Some(body),
-            REQUEST_LIMIT,
-        )
-        .await
-        .map_err(|err| failed(chain(&err)))?;
+    let answer = session.demand(name, record, Method::PATCH, "config", Some(body));
+    let answer = answer.await.map_err(|err| match err {
+        CtlError::Unproven { .. } => err,
+        _ => failed(err.cause()),
+    })?;
     if answer.status.as_u16() != 200 {
         let code = answer.status.as_u16();
         return Err(failed(format!(

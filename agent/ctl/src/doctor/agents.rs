@@ -3,7 +3,6 @@
 use super::notes::Notes;
 use super::{Agent, Documents, Patient};
 use garden_report::overview::problems;
-use proto::core::reason::Cause;
 use proto::ids::MemberName;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -20,16 +19,21 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
     let mut versions: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for (name, agent) in &patient.agents {
         let documents = match agent {
-            Agent::Silent(why, cause) => {
+            Agent::Silent(why) => {
                 // A certificate error proves that the agent is running.
-                let what = if *cause == Some(Cause::Certificate) {
+                let what = if why.tls {
                     "renew the certificate, or correct its restapi.cafile or section ctl of the configuration"
+                } else if why.stranger {
+                    "correct its restapi.connect_address, which the other machines must reach"
                 } else {
                     "start it, or see its log"
                 };
                 notes.fail(
                     CHECK,
-                    format!("the agent of {name} does not answer ({why}): {what}"),
+                    format!(
+                        "the agent of {name} does not answer ({}): {what}",
+                        why.error
+                    ),
                 );
                 continue;
             }

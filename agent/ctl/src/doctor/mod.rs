@@ -28,20 +28,21 @@ mod versions;
 
 use crate::access::cluster::Cluster;
 use crate::access::records::Records;
+use crate::access::requests::no_report;
 use crate::access::session::{QUESTION_LIMIT, Session};
 use crate::args::{Doctor, Format};
-use crate::error::{CtlError, CtlResult, chain};
+use crate::error::{CtlError, CtlResult};
 use crate::output::table::{Column, Empty, Sheet};
 use crate::output::terminal::{Screen, Tone};
 use crate::{say, sayn};
 use certificates::Certificate;
 use garden_report::overview::Facts;
+use garden_report::overview::NoReport;
 use garden_report::overview::receipt::{self, Receipt};
 use garden_report::rest::MemberReport;
 use garden_report::rest::preflight::Problem;
 use hyper::Method;
 use notes::Concern;
-use proto::core::reason::Cause;
 use proto::core::reason::with_advice;
 use proto::dcs::{MemberRecord, RecordState};
 use proto::ids::MemberName;
@@ -97,8 +98,17 @@ pub struct Finding {
 pub enum Agent {
     /// The agent has responded with these documents.
     Answers(Box<Documents>),
-    /// There is no usable response: the error message, and the cause if it is known.
-    Silent(String, Option<Cause>),
+    /// There is no usable response: the error message, and what is known of its cause.
+    Silent(NoReport),
+}
+
+impl Agent {
+    fn silent(why: &str) -> Self {
+        Self::Silent(NoReport {
+            error: why.to_owned(),
+            ..NoReport::default()
+        })
+    }
 }
 
 /// The responses of one agent.
@@ -362,14 +372,8 @@ async fn ask_agents(
     let (mut agents, mut served) = (BTreeMap::new(), Vec::new());
     for (name, record) in cluster.members() {
         let agent = match statuses.get(name) {
-            None => Agent::Silent(
-                String::from("its record in etcd has no address of its agent"),
-                None,
-            ),
-            Some(Err(err)) => Agent::Silent(
-                chain(err),
-                garden_client::http::tls_failure(err).map(|_| Cause::Certificate),
-            ),
+            None => Agent::silent("its record in etcd has no address of its agent"),
+            Some(Err(err)) => Agent::Silent(no_report(err)),
             Some(Ok(answer)) => {
                 served.extend(answer.certificate_until.map(|until| Certificate {
                     of: format!("the REST API of {name}"),
@@ -386,10 +390,10 @@ async fn ask_agents(
                         clock_ahead: date.and_then(|date| ahead(date, asked, answered)),
                         ..trial(session, record).await.unwrap_or_default()
                     })),
-                    Err(_) => Agent::Silent(
-                        format!("status {} and no status document", answer.status.as_u16()),
-                        None,
-                    ),
+                    Err(_) => Agent::silent(&format!(
+                        "status {} and no status document",
+                        answer.status.as_u16()
+                    )),
                 }
             }
         };

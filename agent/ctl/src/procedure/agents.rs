@@ -1,8 +1,8 @@
 //! Sends the steps to the agents.
 
 use crate::access::progress::Progress;
-use crate::access::session::Session;
-use crate::error::{CtlResult, chain, says};
+use crate::access::session::{SILENCE_LIMIT, Session};
+use crate::error::{CtlResult, says};
 use futures_util::future::join_all;
 use hyper::Method;
 use proto::dcs::MemberRecord;
@@ -11,9 +11,6 @@ use proto::procedure::{RUNNING, Report, Request, Step};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
-
-/// How long an agent may be unreachable, as it is while it restarts. A step itself has no time limit.
-const SILENCE_LIMIT: Duration = Duration::from_secs(30);
 
 /// The shortest and the longest pause before a request is repeated.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
@@ -49,13 +46,8 @@ impl Agents<'_> {
             Instant::now(),
         );
         let outcome = loop {
-            let request = self.session.request(
-                &record,
-                Method::POST,
-                Some("garden/procedure"),
-                Some(body.clone()),
-                SILENCE_LIMIT,
-            );
+            let (session, body) = (self.session, Some(body.clone()));
+            let request = session.demand(name, &record, Method::POST, "garden/procedure", body);
             let trouble = match request
                 .await
                 .map(|response| (response.status.as_u16(), response.text()))
@@ -77,8 +69,10 @@ impl Agents<'_> {
                         UPDATE,
                     ));
                 }
-                Err(err) => chain(&err),
+                Err(err) if err.is_stranger() => break Err((err.cause(), ADDRESS)),
+                Err(err) => err.cause(),
             };
+            // An agent is unreachable while it restarts. A step itself has no time limit.
             if heard.elapsed() > SILENCE_LIMIT {
                 break Err((
                     trouble,
@@ -119,5 +113,7 @@ impl Agents<'_> {
 }
 
 const UPDATE: &str = "install this version of garden-agent on all members";
+const ADDRESS: &str =
+    "correct its restapi.connect_address, or add --without MEMBER if its machine is lost";
 const ACCESS: &str =
     "run the command with a member's configuration, from a host in restapi.allowlist";

@@ -11,7 +11,6 @@ use garden_report::overview::WayOut;
 use garden_report::overview::{problems, tree, verdict};
 use garden_report::rest::MemberReport;
 use garden_report::rest::live::SILENT;
-use hyper::Method;
 use proto::core::reason::with_advice;
 use proto::dcs::MemberRecord;
 use proto::ids::MemberName;
@@ -129,9 +128,14 @@ async fn own_words(
     {
         return words(scope, name, document);
     }
-    let answer = session
-        .request(record, Method::GET, Some("garden"), None, QUESTION_LIMIT)
+    let url = record.api_url.clone().unwrap_or_default();
+    let only = [(name.clone(), url)].into();
+    let mut answers = session
+        .ask_all(scope, &only, Some("garden"), QUESTION_LIMIT)
         .await;
+    let Some(answer) = answers.remove(name) else {
+        return Vec::new();
+    };
     match answer {
         Err(err) => vec![problems::no_report(scope, name, &no_report(&err)).text],
         Ok(answer) => match report(&answer) {

@@ -124,7 +124,13 @@ fn understand(
     name: &MemberName,
     response: Result<MemberReport, HttpError>,
 ) -> (Answer, Result<MemberReport, NoReport>) {
-    let failed = |error: String, tls| Err(NoReport { error, tls });
+    let failed = |error: String, tls, stranger| {
+        Err(NoReport {
+            error,
+            tls,
+            stranger,
+        })
+    };
     let document = match response {
         Ok(document) => document,
         Err(err) => {
@@ -134,18 +140,18 @@ fn understand(
                 HttpError::Connect { .. } if !tls => Answer::Silent,
                 _ => Answer::Other,
             };
-            return (answer, failed(chain(&err), tls));
+            return (answer, failed(chain(&err), tls, false));
         }
     };
     let answer = status(&document);
-    let why = match &answer {
+    let (why, stranger) = match &answer {
         Answer::Status(status) if cluster.is_stranger(name, &Identity::of_status(status)) => {
-            "its address belongs to another member or cluster"
+            ("its address belongs to another member or cluster", true)
         }
         Answer::Status(_) => return (answer, Ok(document)),
-        Answer::Other | Answer::Silent => "its response is not a status document",
+        Answer::Other | Answer::Silent => ("its response is not a status document", false),
     };
-    (Answer::Other, failed(why.to_owned(), false))
+    (Answer::Other, failed(why.to_owned(), false, stranger))
 }
 
 /// The members' journals of decisions, as last read. A journal is kept when its member stops

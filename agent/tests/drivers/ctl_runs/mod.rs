@@ -3,3 +3,4 @@
 mod commands;
 mod overridden;
 mod query;
+mod strangers;

@@ -7,6 +7,7 @@ pub use support::etcd;
 use garden_client::etcd::EtcdClient;
 use proto::dcs::txn::TxnOutcome;
 use proto::dcs::{Key, Op, Snapshot, Txn};
+use serde_json::json;
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -71,7 +72,8 @@ impl Agents {
         format!("http://127.0.0.1:{port}/patroni")
     }
 
-    /// Sets the answer of `name` to a request; an empty name means all agents. The default is 200 `ok`.
+    /// Sets the answer of `name` to a request; an empty name means all agents. The default is 200 `ok`, and a
+    /// status that contains only the agent's identity.
     pub fn answer(&self, name: &str, request: &str, status: u16, body: &str) {
         let key = (name.to_owned(), request.to_owned());
         self.answers
@@ -125,9 +127,13 @@ impl Agent {
             .push(told.trim_end().to_owned());
         let answers = self.answers.lock().expect("unpoisoned").clone();
         let find = |name: &str| answers.get(&(name.to_owned(), request.clone())).cloned();
+        let usual = match request.as_str() {
+            "GET /patroni" => json!({"patroni": {"scope": SCOPE, "name": self.name}}).to_string(),
+            _ => String::from("ok"),
+        };
         let (status, text) = find(&self.name)
             .or_else(|| find(""))
-            .unwrap_or((200, String::from("ok")));
+            .unwrap_or((200, usual));
         if status == 0 {
             return Ok(());
         }

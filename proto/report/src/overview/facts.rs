@@ -20,6 +20,8 @@ pub struct NoReport {
     pub error: String,
     /// The agent runs, and the TLS handshake has failed.
     pub tls: bool,
+    /// Another member, or a member of another cluster, has responded.
+    pub stranger: bool,
 }
 
 /// The state of etcd, as seen by the program that collects the facts.

@@ -358,12 +358,21 @@ fn commits_alone(report: &MemberReport) -> Option<Problem> {
     Some(Problem::new(fact, None))
 }
 
+/// The action for a member whose REST address leads to another server.
+const WRONG_ADDRESS: &str = "Set restapi.connect_address in its file to an address at which the other machines reach it, \
+    and reload its agent there. If that address is right, another server has taken it";
+
 /// A request to the agent of a member has failed.
 pub fn no_report(scope: &str, name: &MemberName, why: &NoReport) -> Problem {
     let cause = why.tls.then_some(Cause::Certificate);
     let action = advice("", cause, scope, name.as_str());
+    let otherwise = if why.stranger {
+        WRONG_ADDRESS
+    } else {
+        "See its log"
+    };
     let fact = format!("its agent does not answer: {}", why.error);
-    Problem::new(&fact, action.as_deref().or(Some("See its log")))
+    Problem::new(&fact, action.as_deref().or(Some(otherwise)))
 }
 
 /// The last decision of a member, if it needs an operator.

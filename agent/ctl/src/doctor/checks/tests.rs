@@ -116,7 +116,7 @@ async fn every_check_passes_on_the_healthy_cluster() {
 
 #[tokio::test]
 async fn beside_a_silent_member_only_the_checks_pass_that_do_not_speak_of_it() {
-    let (mut cluster, silent) = (cluster(), || Agent::Silent("timeout".into(), None));
+    let (mut cluster, silent) = (cluster(), || Agent::silent("timeout"));
     let of_nobody = BTreeSet::from([
         "local configuration",
         "records in etcd",
