@@ -175,7 +175,7 @@ async fn run(cli: Cli) -> CtlResult<()> {
     match cli.command {
         Command::List(args) => members::list(session, args).await,
         Command::Topology(args) => members::topology(session, args).await,
-        Command::Dsn(args) => show::dsn(session, args).await,
+        Command::Dsn(args) => keys::dsn::dsn(session, args).await,
         Command::Query(args) => query::query(session, args).await,
         Command::Restart(args) => member_actions::restart(session, args).await,
         Command::Roll(args) => roll::roll(session, args).await,

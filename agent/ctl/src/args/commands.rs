@@ -48,6 +48,34 @@ pub struct Dsn {
     /// List all members, so that libpq finds one with the role, also after a failover
     #[arg(long, conflicts_with = "member")]
     pub all_hosts: bool,
+    /// List all members in this driver's format, with timeouts that end connections to a lost member
+    #[arg(long, value_enum, conflicts_with = "member")]
+    pub driver: Option<Driver>,
+}
+
+/// The PostgreSQL driver of an application.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Driver {
+    /// psql, psycopg, and all other users of libpq.
+    #[value(alias = "psycopg")]
+    Libpq,
+    /// SQLAlchemy with psycopg.
+    Sqlalchemy,
+    /// pgJDBC.
+    Jdbc,
+    /// pgx 5 and lib/pq 1.12.
+    #[value(alias = "pgx")]
+    Go,
+    /// postgres.js 4.
+    #[value(name = "postgres.js")]
+    PostgresJs,
+    /// Needs HAProxy.
+    Asyncpg,
+    /// Needs HAProxy.
+    #[value(alias = "pg")]
+    NodePostgres,
+    /// Needs HAProxy.
+    Prisma,
 }
 
 #[derive(Clone, Debug, Args)]

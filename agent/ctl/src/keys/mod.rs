@@ -2,6 +2,7 @@
 
 pub mod adopt_upgrade;
 pub mod copy_keys;
+pub mod dsn;
 pub mod edit;
 pub mod forget;
 mod numbers;

@@ -1,8 +1,8 @@
-//! Read-only commands: `history`, `dsn`, `show-config`, `version`.
+//! Read-only commands: `history`, `show-config`, `version`.
 
 use crate::access::cluster::Cluster;
 use crate::access::session::{QUESTION_LIMIT, Session};
-use crate::args::{Dsn, History, OneCluster, Role, Version};
+use crate::args::{History, OneCluster, Role, Version};
 use crate::error::{CtlResult, chain, says};
 use crate::output::table::{Column, Empty, Sheet};
 use crate::{say, sayn};
@@ -59,53 +59,6 @@ pub async fn show_config(session: &Session, args: OneCluster) -> CtlResult<()> {
 /// The dynamic configuration as YAML, for display and editing.
 pub fn config_text(document: &Value) -> String {
     yaml::to_string_wide(document, YAML_WIDTH)
-}
-
-/// `dsn`.
-pub async fn dsn(session: &Session, args: Dsn) -> CtlResult<()> {
-    let cluster = session
-        .look_or(args.cluster_name.as_deref(), args.group)
-        .await?;
-    let (role, member) = (args.role, args.member.as_deref());
-    if args.all_hosts
-        && let Some(text) = all_hosts(&cluster, role.unwrap_or(Role::Leader))
-    {
-        say!("{text}");
-        return Ok(());
-    }
-    match one_member(&cluster, role, member)?.and_then(address) {
-        Some((host, port)) => {
-            say!("host={host} port={port}");
-            Ok(())
-        }
-        None => says(
-            "Can not find a suitable member",
-            format!(
-                "`gardenctl list` shows the roles; the members are: {}",
-                cluster.names()
-            ),
-        ),
-    }
-}
-
-/// A connection string with which libpq 14 or later chooses the member. `None` if no member has an address.
-fn all_hosts(cluster: &Cluster, role: Role) -> Option<String> {
-    let addresses = cluster.members().filter_map(|(_, record)| address(record));
-    let (hosts, ports): (Vec<String>, Vec<String>) = addresses
-        .map(|(host, port)| (host, port.to_string()))
-        .unzip();
-    let wanted = match role {
-        // libpq cannot distinguish the leader of a standby cluster from the other members.
-        _ if cluster.config.standby_cluster.is_some() => "any",
-        Role::Leader | Role::Primary => "read-write",
-        Role::Replica | Role::Standby | Role::StandbyLeader => "standby",
-        Role::Any => "any",
-    };
-    // Without a timeout, a host that is down blocks each connection for minutes.
-    (!hosts.is_empty()).then(|| {
-        let (hosts, ports) = (hosts.join(","), ports.join(","));
-        format!("host={hosts} port={ports} target_session_attrs={wanted} connect_timeout=2")
-    })
 }
 
 /// Where a member's PostgreSQL listens.
