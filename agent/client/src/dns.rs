@@ -28,8 +28,8 @@ struct Host {
     error: Option<String>,
     /// When the running lookup began.
     asking_since: Option<MonoTime>,
-    /// See [`pinned`].
-    is_pinned: bool,
+    /// How often the addresses were [`pinned`] or released. It is odd while they are pinned.
+    pin_changes: u64,
 }
 
 fn hosts() -> MutexGuard<'static, BTreeMap<String, watch::Sender<Host>>> {
@@ -127,11 +127,22 @@ async fn pinned_with(name: &str, limit: Duration, resolve: Resolver) -> Vec<IpAd
     let mut addresses = Vec::new();
     if let Some(entry) = hosts().get(name) {
         entry.send_modify(|host| {
-            host.is_pinned |= host.known.is_some() && (is_late || host.error.is_some());
-            addresses.extend(host.addresses().into_iter().filter(|_| host.is_pinned));
+            if host.known.is_some() && (is_late || host.error.is_some()) {
+                host.pin_changes |= 1;
+            }
+            // The resolver's order is kept, because only its first address may work.
+            let known = host.known.iter().filter(|_| host.pin_changes % 2 == 1);
+            addresses.extend(known.flat_map(|(all, _)| all).map(SocketAddr::ip));
         });
     }
     addresses
+}
+
+/// A number that grows whenever the result of [`pinned`] changes. It is zero until then.
+pub fn pin_changes(name: &str) -> u64 {
+    hosts()
+        .get(name)
+        .map_or(0, |host| host.borrow().pin_changes)
 }
 
 /// Whether this is a host name, and neither an address nor the directory of a socket.
@@ -209,7 +220,9 @@ impl Host {
         if !self.error.as_ref().is_some_and(is_temporary) {
             let before = self.addresses();
             self.known = result.ok().map(|addresses| (addresses, clock::now()));
-            self.is_pinned &= self.addresses() == before;
+            if self.addresses() != before {
+                self.pin_changes = self.pin_changes.next_multiple_of(2);
+            }
         }
     }
 
@@ -230,13 +243,15 @@ mod tests {
 
     #[tokio::test]
     async fn an_address_is_pinned_from_a_failed_lookup_until_it_changes() {
-        let works: Resolver = |_| Ok(vec![ADDRESS]);
+        const FIRST: SocketAddr = SocketAddr::new(IpAddr::V6(std::net::Ipv6Addr::LOCALHOST), 0);
+        let works: Resolver = |_| Ok(vec![FIRST, ADDRESS]);
         let fails: Resolver = |_| Err(io::Error::other("Temporary failure in name resolution"));
         let moved: Resolver = |_| Ok(vec![([192, 0, 2, 1], 0).into()]);
-        for (resolve, count) in [(fails, 0), (works, 0), (fails, 1), (works, 1), (moved, 0)] {
+        for (resolve, count) in [(fails, 0), (works, 0), (fails, 2), (works, 2), (moved, 0)] {
             let found = pinned_with("pinned.test", Duration::from_secs(60), resolve).await;
-            assert_eq!(found, [ADDRESS.ip()][..count]);
+            assert_eq!(found, [FIRST.ip(), ADDRESS.ip()][..count]);
         }
+        assert_eq!(pin_changes("pinned.test"), 2);
     }
 
     #[tokio::test]

@@ -69,6 +69,11 @@ fn a_postmaster_that_has_published_a_position_is_not_deposed_by_a_standby() {
 fn compared(lacks_checkpoint: Option<Lsn>) -> Fixture {
     scene("node2", json!({}), json!({})).with(|scene| {
         scene.o.postgres.control.as_mut().expect("given").checkpoint = Lsn(64);
+        // A backup has the state file of the leader.
+        scene.o.postgres.led = Some(Led {
+            epoch: Epoch(0),
+            native: true,
+        });
         scene.o.lineage = Some(Lineage {
             leader: "node1".into(),
             at: NOW,
@@ -85,6 +90,9 @@ fn a_standby_with_a_checkpoint_of_its_own_disconnects_and_does_not_stand() {
     for intact in [None, Some(Lsn(8))] {
         assert_eq!(compared(intact).job(), ("following".into(), None));
     }
+    let of_a_reverted_leader =
+        compared(Some(Lsn(64))).with(|scene| scene.o.postgres.wal_epoch = Epoch(1));
+    assert!(!of_a_reverted_leader.decide().0.standing.forked);
     let mut forked = compared(Some(Lsn(64)));
     assert_eq!(
         forked.job().1,

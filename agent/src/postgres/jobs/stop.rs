@@ -103,7 +103,7 @@ pub(crate) async fn halt(job: &JobCx, stop: &Stop) -> Result<(), JobError> {
         ProcessSet::Alive(pid) => pid,
     };
     if job.shared.hand_over(postmaster).await.is_err() {
-        return stop_unguarded(job, postmaster).await;
+        return stop_unguarded(job, postmaster, stop).await;
     }
     if has_lost_its_directory(job, postmaster).await {
         // A checkpoint would write this server's control file into the other directory.
@@ -228,12 +228,19 @@ async fn fence(job: &JobCx) -> Result<(), JobError> {
     )))
 }
 
-/// Stops a postmaster that the guardian does not accept: by a fast shutdown, and by killing what is left of it.
-async fn stop_unguarded(job: &JobCx, pid: i32) -> Result<(), JobError> {
+/// Stops a postmaster that the guardian does not accept, and kills what is left of it.
+async fn stop_unguarded(job: &JobCx, pid: i32, stop: &Stop) -> Result<(), JobError> {
     let postmaster = Process::read(pid);
+    let signal = match stop.mode == StopMode::Immediate || has_lost_its_directory(job, pid).await {
+        true => rustix::process::Signal::QUIT,
+        false => rustix::process::Signal::INT,
+    };
     job.enter(Phase::Stopping).await;
-    if postmaster.is_some_and(|process| process.signal(rustix::process::Signal::INT)) {
-        let until = Instant::now() + QUIT_LIMIT;
+    if postmaster.is_some_and(|process| process.signal(signal)) {
+        let limit = stop
+            .timeout
+            .unwrap_or(job.ctx().config().postgresql.pg_ctl_timeout);
+        let until = Instant::now() + limit;
         while pgdata::is_alive(pid) && Instant::now() < until {
             job.pause(POLL).await?;
         }

@@ -19,29 +19,26 @@ const ROUTINE_LIMIT: Duration = Duration::from_secs(1);
 /// Looks up the members' names when they appear and periodically, until `stop`.
 pub(crate) async fn watch(shared: Arc<Shared>, stop: CancellationToken) {
     let mut names = shared.hosts.subscribe();
-    let mut before = Vec::new();
+    let mut before = (None, 0);
     while !stop.is_cancelled() {
         let mut hosts = names.borrow_and_update().clone();
         // The key of a lost upstream expires.
         let upstream = host_of(&shared.upstream()).filter(|host| dns::is_name(host));
         hosts.extend(upstream.clone());
-        let lookup = |host: String| async move { (dns::pinned(&host, ROUTINE_LIMIT).await, host) };
+        let lookup = |host: String| async move { dns::pinned(&host, ROUTINE_LIMIT).await };
         let lookups: JoinSet<_> = hosts.iter().cloned().map(lookup).collect();
-        let found = lookups
-            .join_all()
-            .await
-            .into_iter()
-            .find(|(_, host)| Some(host) == upstream.as_ref());
-        let addresses = found.map(|(addresses, _)| addresses).unwrap_or_default();
-        if addresses != before {
-            if let Some(host) = upstream.filter(|_| !addresses.is_empty()) {
+        lookups.join_all().await;
+        // Writing the configuration can pin an address, too, and that pin may be over by now.
+        let changes = upstream.as_deref().map_or(0, dns::pin_changes);
+        if changes > 0 && (&upstream, changes) != (&before.0, before.1) {
+            if let Some(host) = upstream.as_ref().filter(|_| changes % 2 == 1) {
                 tracing::warn!(
                     "a DNS lookup of {host} was slow or has failed: replication uses its last known address"
                 );
             }
-            before = addresses;
             shared.unread();
         }
+        before = (upstream, changes);
         tokio::select! {
             () = tokio::time::sleep(INTERVAL), if !hosts.is_empty() => {}
             _ = names.changed() => {}

@@ -99,6 +99,7 @@ pub(crate) async fn sampler(shared: Arc<Shared>, pace: Arc<Pace>, stop: Cancella
     let mut lockout = Lockout::default();
     let mut crash = Crash::default();
     let mut overridden = Overridden::default();
+    let mut was_refused = false;
     while !stop.is_cancelled() {
         let number = *asked.borrow_and_update();
         state.asked_for = number != *pace.served.borrow();
@@ -113,7 +114,13 @@ pub(crate) async fn sampler(shared: Arc<Shared>, pace: Arc<Pace>, stop: Cancella
         state.led = *shared.led.borrow();
         state.guardian_session = Some(shared.guardian.hello().session);
         let mut sample = probe::sample(&shared.ctx, &mut state).await;
-        sample.unguarded = hand_over(&shared, sample.process).await;
+        let refusal = hand_over(&shared, sample.process).await;
+        if let Some(why) = refusal.as_ref().filter(|_| !was_refused) {
+            tracing::warn!(
+                "the guardian does not accept the running PostgreSQL, so it is restarted outside pause: {why}"
+            );
+        }
+        (sample.unguarded, was_refused) = (refusal.is_some(), refusal.is_some());
         let sample = Arc::new(sample);
         shared.ctx.lost.note(&shared.ctx, &sample).await;
         crash.note(&sample);
@@ -147,29 +154,29 @@ pub(crate) async fn sampler(shared: Arc<Shared>, pace: Arc<Pace>, stop: Cancella
     }
 }
 
-/// Tells the jobs and the guardian of the postmaster that the HA rules are about to see. Returns whether the guardian
-/// has refused it although it lives.
-async fn hand_over(shared: &Shared, process: Process) -> bool {
+/// Tells the jobs and the guardian of the postmaster that the HA rules are about to see. Returns why the guardian
+/// has refused it, if it lives.
+async fn hand_over(shared: &Shared, process: Process) -> Option<String> {
     let Process::Alive { pid } = process else {
         shared.sampled.send_replace(None);
-        return false;
+        return None;
     };
     shared.sampled.send_replace(Some(pid));
     // A guardian that is silent or is killing PostgreSQL is reported in other ways.
     if shared.guardian.postmaster().is_some() || *shared.processes.borrow() == ProcessSet::Orphans {
-        return false;
+        return None;
     }
     match tokio::time::timeout(FRESH_LIMIT, shared.hand_over(pid)).await {
         Ok(Ok(())) => {
             tracing::info!(
                 "the guardian now monitors a PostgreSQL that was started outside the agent (process {pid})"
             );
-            false
+            None
         }
-        Ok(Err(GuardianError::Refused(_))) => {
-            shared.guardian.postmaster().is_none() && pgdata::is_alive(pid)
+        Ok(Err(GuardianError::Refused(why))) => {
+            (shared.guardian.postmaster().is_none() && pgdata::is_alive(pid)).then_some(why)
         }
-        Ok(Err(_)) | Err(_) => false,
+        Ok(Err(_)) | Err(_) => None,
     }
 }
 

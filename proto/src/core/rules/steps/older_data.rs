@@ -58,7 +58,13 @@ pub fn take_note(cx: &mut Context) {
 fn left_the_leader(cx: &Context) -> Option<Timeline> {
     let (postgres, lineage) = (&cx.seen.postgres, cx.seen.lineage.as_ref()?);
     let control = postgres.control.as_ref()?;
+    // A real standby has only a leader's checkpoints, so it is that leader which has lost one.
+    let has_written = control.state.is_of_a_primary()
+        || postgres
+            .led
+            .is_some_and(|led| led.native && led.epoch >= postgres.wal_epoch);
     let applies = lineage.lacks_checkpoint == Some(control.checkpoint)
+        && has_written
         && cx.lock == Lock::Other(lineage.leader.clone())
         && cx.settings.cluster.standby_cluster.is_none()
         && cx.seen.job.is_none()
