@@ -1,5 +1,6 @@
 //! What is on a member's disk differs from what its path or its files suggest. The modules `long` need root.
 
+mod containers;
 mod namespaces;
 mod power_cuts;
 mod recovery_targets;
@@ -37,7 +38,7 @@ async fn start_leader(cluster: &Cluster) -> Result<&Member> {
 }
 
 /// Runs a shell script as the servers' user, in the member's directory.
-fn shell(member: &Member, script: &str) -> Result<()> {
+pub fn shell(member: &Member, script: &str) -> Result<()> {
     let mut command = Command::new("sh");
     command.args(["-ec", script]).current_dir(&member.dir);
     if let Some(user) = server_account()? {
@@ -46,7 +47,7 @@ fn shell(member: &Member, script: &str) -> Result<()> {
     process::tool(command, "").map(drop)
 }
 
-async fn until(what: &str, holds: impl Fn() -> bool) -> Result<()> {
+pub async fn until(what: &str, holds: impl Fn() -> bool) -> Result<()> {
     wait::until(what, NOTICED, || async {
         holds()
             .then_some(())

@@ -8,7 +8,7 @@ use chaos_tests::{Fault, etcd_api, process};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-async fn empty_etcd(scene: &Fixture) -> Result<()> {
+pub(super) async fn empty_etcd(scene: &Fixture) -> Result<()> {
     scene.etcd()?.signal(Signal::SIGKILL)?;
     scene.etcd()?.stop()?;
     scene.etcd()?.wipe(false)?;

@@ -7,15 +7,22 @@ mod backups;
 mod crashes;
 mod divergence;
 mod elections;
+mod etcd_elections;
 mod failsafe;
+mod host_names;
+mod local_logins;
 mod lost_etcd;
+mod moved_data;
 mod older_disks;
 mod pause;
 mod refusals;
 mod requests;
 mod shutdowns;
+mod silent_leaders;
 pub mod steps;
+mod survivors;
 mod takeovers;
+mod tested_backups;
 
 use serde_json::{Value, json};
 
