@@ -130,7 +130,7 @@ pub(crate) fn unreadable(dir: &Path) -> Option<PathBuf> {
 
 /// Like [`unreadable`], for a copy that includes the log.
 pub(crate) fn unreadable_for_copy(dir: &Path) -> Option<PathBuf> {
-    first_unreadable(dir, is_data)
+    first_unreadable(dir, |name| is_data(name) || OF_FILE_SYSTEMS.contains(&name))
 }
 
 fn first_unreadable(dir: &Path, skips: fn(&str) -> bool) -> Option<PathBuf> {

@@ -112,7 +112,7 @@ async fn analyze_database(ctx: &PgContext, database: &str) -> Result<(), Failure
     }
     let more = match failures.len() {
         0 => return Ok(()),
-        ..=NAMED_MAX => String::new(),
+        1..=NAMED_MAX => String::new(),
         count => format!(" and {} more", count - NAMED_MAX),
     };
     failures.truncate(NAMED_MAX);
