@@ -90,6 +90,16 @@ impl EtcdClient {
         }
     }
 
+    /// Whether the first endpoint lets this client read the keys; `None` if it does not respond within `limit`. There
+    /// is one attempt, because the timeout of a repetition would hide a refusal.
+    pub async fn may_read(&self, limit: Duration) -> Option<bool> {
+        let url = self.endpoints.urls().into_iter().next()?;
+        let ask = |client| store::range(client, self.keyspace.clone());
+        let attempt = self.endpoints.attempt(&url, 2 * limit, &ask);
+        let ended = tokio::time::timeout(limit, attempt).await;
+        ended.ok().map(|response| response.is_ok())
+    }
+
     /// Removes every key of the cluster (`patronictl remove`).
     ///
     /// # Errors

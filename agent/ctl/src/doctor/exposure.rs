@@ -14,13 +14,21 @@ use tokio::task::JoinSet;
 /// Timeout of the read without credentials.
 const LIMIT: Duration = Duration::from_secs(1);
 
+/// What a read without credentials has shown, unless it was refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Access {
+    Open,
+    /// The read has timed out.
+    Unknown,
+}
+
 /// The non-loopback etcd addresses at which the cluster's keys can be read without a password or certificate. An
 /// anonymous read is attempted, because configured credentials do not prove that etcd requires them.
 pub async fn open_addresses(
     config: &ControlConfig,
     cluster: &Cluster,
     servers: &[EtcdMember],
-) -> Vec<String> {
+) -> Vec<(Access, String)> {
     if cluster.etcd_away.is_some() {
         return Vec::new();
     }
@@ -41,10 +49,14 @@ pub async fn open_addresses(
         attempts.spawn(async move {
             reachable_by_others(&url).await.filter(|others| *others)?;
             let etcd = EtcdClient::open(&anonymous, keyspace).ok()?;
-            etcd.read(LIMIT).await.ok().map(|_| url)
+            match etcd.may_read(LIMIT).await {
+                Some(true) => Some((Access::Open, url)),
+                Some(false) => None,
+                None => Some((Access::Unknown, url)),
+            }
         });
     }
-    let mut open: Vec<String> = attempts.join_all().await.into_iter().flatten().collect();
+    let mut open: Vec<_> = attempts.join_all().await.into_iter().flatten().collect();
     open.sort();
     open
 }
@@ -65,13 +77,23 @@ async fn reachable_by_others(url: &str) -> Option<bool> {
 /// with `archive_command`.
 pub fn etcd(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "access to etcd";
-    if !patient.open_etcd.is_empty() {
+    let with = |wanted: Access| {
+        let found = patient
+            .open_etcd
+            .iter()
+            .filter(|(access, _)| *access == wanted);
+        Vec::from_iter(found.map(|(_, url)| url.as_str())).join(", ")
+    };
+    let (open, unknown) = (with(Access::Open), with(Access::Unknown));
+    if !open.is_empty() {
         let text = format!(
-            "etcd at {} needs neither a password nor a client certificate, so whoever reaches it can run commands on the \
-             members. Start etcd with TLS and --client-cert-auth, or enable its authentication, and complete section etcd3",
-            patient.open_etcd.join(", ")
+            "etcd at {open} needs neither a password nor a client certificate, so whoever reaches it can run commands on the \
+             members. Start etcd with TLS and --client-cert-auth, or enable its authentication, and complete section etcd3"
         );
         notes.add(CHECK, patient.exposure(), text);
+    } else if !unknown.is_empty() {
+        let text = format!("not checked at {unknown} (no response)");
+        notes.add(CHECK, Concern::Unchecked, text);
     } else {
         let text = "no address other than loopback could be read without credentials";
         notes.pass(CHECK, patient.keys(), text);

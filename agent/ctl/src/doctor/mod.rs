@@ -136,8 +136,8 @@ pub struct Patient<'c> {
     pub cluster: &'c Cluster,
     /// The status of the etcd servers.
     pub store: Store,
-    /// The etcd addresses that can be read without credentials.
-    pub open_etcd: Vec<String>,
+    /// The etcd addresses that can be read without credentials, or have not responded.
+    pub open_etcd: Vec<(exposure::Access, String)>,
     /// The response of each member's agent.
     pub agents: BTreeMap<MemberName, Agent>,
     /// Whether the leader renewed its lease in etcd (`/record`) during the check; `None` if no member holds the lease.

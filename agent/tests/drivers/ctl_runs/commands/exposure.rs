@@ -67,6 +67,18 @@ async fn an_etcd_without_authentication_on_the_network_is_a_failure() {
     admin.auth_enable().await.expect("enable");
     let outcome = stage.gardenctl(&["doctor"], "");
     assert_eq!(level(&outcome, "access to etcd"), Some("OK"), "{outcome:?}");
+
+    // An overloaded server accepts the connection, and does not respond in time.
+    let silent = TcpListener::bind("198.51.100.1:0").await.expect("bind");
+    let hosts = format!("{address},{}", silent.local_addr().expect("bound"));
+    let config = format!("scope: demo\netcd3: {{hosts: '{hosts}', username: root, password: x}}\n");
+    std::fs::write(stage.file("ctl.yml"), config).expect("written");
+    let outcome = stage.gardenctl(&["doctor"], "");
+    assert_eq!(
+        level(&outcome, "access to etcd"),
+        Some("SKIP"),
+        "{outcome:?}"
+    );
 }
 
 #[tokio::test]
