@@ -73,7 +73,7 @@ impl Agents {
     }
 
     /// Sets the answer of `name` to a request; an empty name means all agents. The default is 200 `ok`, and a
-    /// status that contains only the agent's identity.
+    /// status with the agent's identity, which ends the wait after a restart.
     pub fn answer(&self, name: &str, request: &str, status: u16, body: &str) {
         let key = (name.to_owned(), request.to_owned());
         self.answers
@@ -128,7 +128,10 @@ impl Agent {
         let answers = self.answers.lock().expect("unpoisoned").clone();
         let find = |name: &str| answers.get(&(name.to_owned(), request.clone())).cloned();
         let usual = match request.as_str() {
-            "GET /patroni" => json!({"patroni": {"scope": SCOPE, "name": self.name}}).to_string(),
+            "GET /patroni" => {
+                let identity = json!({"scope": SCOPE, "name": self.name});
+                json!({"patroni": identity, "replication_state": "streaming"}).to_string()
+            }
             _ => String::from("ok"),
         };
         let (status, text) = find(&self.name)
