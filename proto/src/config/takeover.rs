@@ -55,7 +55,8 @@ pub fn shortened_takeover(document: &Map<String, Value>) -> Option<String> {
     (chosen.native.lease_ms >= plain.native.lease_ms && now < otherwise).then(|| {
         format!(
             "with garden.profile or a garden setting in milliseconds, the standbys replace a silent leader after {:.1} s \
-             instead of {:.1} s. Set only garden.patience, or add garden.suspect_ms or garden.quorum_failover=false",
+             instead of {:.1} s. Remove those settings, as with `-s garden.profile=`, and use garden.patience; \
+             or add `-s garden.quorum_failover=false`",
             now.as_secs_f64(),
             otherwise.as_secs_f64()
         )

@@ -4,7 +4,6 @@
 use super::Patient;
 use super::notes::Notes;
 use garden_report::overview::{Severity, problems};
-use proto::config::shortened_takeover;
 use std::time::Duration;
 
 /// Reports members whose disks cannot be written, or whose postmaster does not accept connections.
@@ -32,10 +31,6 @@ pub fn health(patient: &Patient<'_>, notes: &mut Notes) {
 pub fn stalls(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "patience";
     let (scope, native) = (&patient.cluster.scope, &patient.cluster.config.native);
-    let document = patient.cluster.view.config.document();
-    if let Some(warning) = document.and_then(shortened_takeover) {
-        notes.warn(CHECK, warning);
-    }
     let reports = patient.reports();
     let stalls = reports
         .members

@@ -91,7 +91,12 @@ fn print_outlook(facts: &garden_report::overview::Facts) {
             None if facts.has_unattended_primary() && !facts.config.pause => String::from(
                 "The last leader may still take writes, so start its agent. Only if that is impossible",
             ),
-            None => String::from("To restore writes now"),
+            None => match WayOut::recovering(facts) {
+                Some(name) => format!(
+                    "{name} is starting again and may have the last commits, so wait. Only if that takes too long"
+                ),
+                None => String::from("To restore writes now"),
+            },
         };
         print(&format!("{when}: {}.", way_out.text(facts)), 0);
     }

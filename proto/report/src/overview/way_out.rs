@@ -6,7 +6,7 @@ use crate::rest::live::SILENT;
 use proto::core::judge::election::Obstacle;
 use proto::core::judge::{confirmed, election, failsafe, tenure};
 use proto::core::reason::Cause;
-use proto::dcs::{MemberRecord, Trouble};
+use proto::dcs::{MemberRecord, PgState, RecordState, Trouble};
 use proto::ids::MemberName;
 
 /// What an operator can do.
@@ -101,6 +101,15 @@ impl WayOut {
         let is_due = !facts.config.pause && facts.config.standby_cluster.is_none();
         let promotes = is_due && record.is_running() && works(record) && !record.is_primary();
         facts.leader().filter(|_| promotes)
+    }
+
+    /// The last leader, if it has not released the lock and its agent is starting PostgreSQL.
+    pub fn recovering(facts: &Facts) -> Option<&MemberName> {
+        let record = &facts.view.record.as_ref()?.record;
+        let state = facts.view.member(&record.owner)?.state.as_deref();
+        let starts = state == Some(PgState::Starting.as_str());
+        (starts && record.state == RecordState::Held && !facts.config.pause)
+            .then_some(&record.owner)
     }
 
     /// The advice, without a final full stop.

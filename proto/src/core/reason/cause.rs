@@ -59,6 +59,9 @@ causes! {
         "See the log of PostgreSQL on this member";
     NotStreaming = "not-streaming", "A standby does not stream, for an unknown reason.",
         "See the log of PostgreSQL on this member. `gardenctl reinit {scope} {member}` clones the member again";
+    Forked = "forked", "The data has run as a second primary, for example a backup that was tried.",
+        "Back up any data that only this member has. Then run `gardenctl reinit {scope} {member}`, which replaces its data \
+         with a new clone";
     DiskFull = "disk-full", "A file system is full.",
         "The agent retries automatically as soon as there is free space";
     OutOfMemory = "out-of-memory", "PostgreSQL cannot get its shared memory.",

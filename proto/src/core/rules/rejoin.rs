@@ -257,6 +257,12 @@ fn carry_out(cx: &mut Context, leader: &MemberName, found: Remedy) -> Option<Rea
         Remedy::CopyAnew { why } => Some(copy_anew(cx, leader, why)),
         Remedy::LeaveAlone { why } => {
             cx.wake_in(Duration::from_secs(5));
+            if older_data::is_forked(cx) {
+                return Some(Reason::Diverged {
+                    why,
+                    cause: Some(Cause::Forked),
+                });
+            }
             let why = format!("neither pg_rewind nor reinitializing is possible or allowed: {why}");
             Some(Reason::Diverged { why, cause: None })
         }

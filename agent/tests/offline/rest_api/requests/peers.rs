@@ -75,7 +75,7 @@ async fn a_member_reports_the_age_of_its_position_and_the_highest_epoch() {
             let mut postgres = (*p.postgres).clone();
             postgres.sql_at = garden_agent::clock::now() - least;
             p.postgres = std::sync::Arc::new(postgres);
-            p.epoch = Epoch(7);
+            p.peer.epoch = Epoch(7);
         });
         let answers = peers.ask(&garden(), &all, Duration::from_secs(10)).await;
         let status = answers.get(&"gd-a".into()).and_then(|a| a.status.clone());

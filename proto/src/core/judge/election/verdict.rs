@@ -192,7 +192,7 @@ impl std::fmt::Display for Verdict {
             ),
             Self::LeaderIsAway { peer } => write!(
                 f,
-                "the last leader, {peer}, does not respond, and may have more commits: it gets ttl - loop_wait to return"
+                "the last leader, {peer}, does not respond, and may have more commits: waiting until it has been silent for ttl - loop_wait"
             ),
             Self::LeaderHasMore { peer } => write!(
                 f,

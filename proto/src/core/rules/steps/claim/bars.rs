@@ -22,7 +22,7 @@ pub fn obstacle(cx: &mut Context) -> Option<Reason> {
         Obstacle::Forked => Some(older_data::missing(cx).map_or_else(
             || {
                 forbidden(
-                    Some(Cause::LacksCommits),
+                    Some(Cause::Forked),
                     "this server has run as a primary on older data",
                 )
             },
