@@ -108,6 +108,21 @@ fn a_standby_with_a_checkpoint_of_its_own_disconnects_and_does_not_stand() {
 }
 
 #[test]
+fn a_leader_that_responds_only_after_the_start_still_shows_the_fork() {
+    let mut started = compared(Some(Lsn(64))).with(|scene| scene.o.postgres.led = None);
+    if let Sql::Sample(sample) = &mut started.o.postgres.sql {
+        sample.receiver = None;
+    }
+    assert!(!started.decide().0.standing.forked);
+    let stopped = started.clone().down().with(|scene| {
+        scene.o.lineage = None;
+        scene.o.postgres.control.as_mut().expect("given").state = ControlState::ShutDown;
+    });
+    started.m = stopped.decide().1;
+    assert!(started.decide().0.standing.forked);
+}
+
+#[test]
 fn a_crashed_primary_whose_wal_cannot_be_read_recovers_before_it_writes() {
     let start = |wal_ends_by| {
         let crashed = scene("node1", json!({}), json!({})).down().with(|scene| {

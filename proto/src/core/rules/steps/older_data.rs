@@ -11,12 +11,13 @@ use crate::core::judge::tenure::Lock;
 use crate::core::judge::{confirmed, lag};
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
-use crate::core::seen::{DataDir, Process, SqlSample};
+use crate::core::seen::{ControlState, DataDir, Process, SqlSample};
 use crate::dcs::WalPoint;
 use crate::wal::{Lsn, Timeline};
 
 /// Updates [`Memory::own_wal`](crate::core::seen::Memory::own_wal). Runs before the rules in every decision.
 pub fn take_note(cx: &mut Context) {
+    keep_stop(cx);
     if let Some(timeline) = left_the_leader(cx) {
         cx.memory.own_wal.note_fork(timeline);
     }
@@ -53,6 +54,20 @@ pub fn take_note(cx: &mut Context) {
     }
 }
 
+/// A slow leader responds only after the standby has started. The standby streams only after that comparison, which
+/// settles the question.
+fn keep_stop(cx: &mut Context) {
+    let Some(control) = &cx.seen.postgres.control else {
+        return;
+    };
+    let streams = cx.sample().is_some_and(|sample| sample.receiver.is_some());
+    if control.state == ControlState::ShutDown {
+        cx.memory.own_wal.note_stop(Some(control.checkpoint));
+    } else if streams || cx.memory.own_wal.stopped_at() != Some(control.checkpoint) {
+        cx.memory.own_wal.note_stop(None);
+    }
+}
+
 /// The leader's timeline, if our data has a checkpoint on it that the leader has never written. A backup has one after
 /// it was tried as a primary. Positions do not show that, and the leader would take ours for acknowledgements.
 fn left_the_leader(cx: &Context) -> Option<Timeline> {
@@ -60,6 +75,7 @@ fn left_the_leader(cx: &Context) -> Option<Timeline> {
     let control = postgres.control.as_ref()?;
     // A real standby has only a leader's checkpoints, so it is that leader which has lost one.
     let has_written = control.state.is_of_a_primary()
+        || cx.memory.own_wal.stopped_at() == Some(control.checkpoint)
         || postgres
             .led
             .is_some_and(|led| led.native && led.epoch >= postgres.wal_epoch);

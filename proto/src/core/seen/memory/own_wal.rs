@@ -1,7 +1,7 @@
 //! What this agent has seen of the WAL that its own server has written.
 
 use crate::dcs::WalPoint;
-use crate::wal::Timeline;
+use crate::wal::{Lsn, Timeline};
 use serde::{Deserialize, Serialize};
 
 /// The positions that the local primary has reached. They outlast a stop of PostgreSQL, and never decrease on one
@@ -15,6 +15,8 @@ pub struct OwnWal {
     reverted_from: Option<WalPoint>,
     #[serde(skip_serializing_if = "Option::is_none")]
     first_confirmed: Option<FirstConfirmed>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stopped_at: Option<Lsn>,
 }
 
 /// The first new position that standbys have confirmed to the running postmaster.
@@ -56,6 +58,17 @@ impl OwnWal {
     /// A position that the stopped primary was found to lack in pause, while an operator may still choose its data.
     pub fn reverted_from(&self) -> Option<WalPoint> {
         self.reverted_from
+    }
+
+    /// The last checkpoint of data that was found stopped as a primary. A start as a standby keeps the checkpoint, but
+    /// the control file then no longer shows who wrote it.
+    pub fn stopped_at(&self) -> Option<Lsn> {
+        self.stopped_at
+    }
+
+    /// Sets [`Self::stopped_at`].
+    pub fn note_stop(&mut self, checkpoint: Option<Lsn>) {
+        self.stopped_at = checkpoint;
     }
 
     /// Sets [`Self::reverted_from`].
