@@ -365,7 +365,14 @@ type Family = fn(&mut Aim<'_>);
 /// The cluster and the schedules that target a mutation; `None` for mutations that random schedules find.
 fn family(mutation: Mutation) -> Option<(Shape, Family)> {
     let found: (Shape, Family) = match mutation {
-        Mutation::DeadlineFromReply => (PATIENT, late_answer),
+        // Asynchronous candidates wait for the leader's position, which hides a deadline that is slightly late.
+        Mutation::DeadlineFromReply => (
+            Shape {
+                sync: "on",
+                ..PATIENT
+            },
+            late_answer,
+        ),
         Mutation::GuardianAbsent => (PLAIN, frozen),
         Mutation::KeepaliveTrusted => (PLAIN, switch_unheard),
         Mutation::StaleViewTrusted => (FAILSAFE, unseen_request),
