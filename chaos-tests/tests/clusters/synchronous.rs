@@ -83,9 +83,8 @@ fn the_doctor_measures_what_synchronous_commits_would_cost() {
         ensure!(cost.parse::<f64>()? > 0.0, "{said}");
         // A leader that has stalled on a busy machine has a longer lease.
         let times = [
-            "in about 5 s instead of 7 s",
-            "in about 9 s instead of 14 s",
-            "in about 5 s instead of 14 s",
+            "in about 5 s instead of 18 s",
+            "in about 9 s instead of 18 s",
         ];
         ensure!(times.iter().any(|times| gain.contains(times)), "{said}");
         ensure!(cluster.dynamic().await? == before, "nothing is changed");
