@@ -15,7 +15,7 @@ use garden_client::postgres::ConnectError;
 use proto::core::decision::WantedConf;
 use proto::core::judge::slots::SlotPlan;
 use proto::core::reason::{Cause, Diagnosis};
-use proto::core::seen::{TaskResult, Upstream};
+use proto::core::seen::{OwnCheckpoint, TaskResult, Upstream};
 use proto::ids::{Epoch, MemberName};
 use serde_json::{Map, Value};
 use std::sync::Arc;
@@ -130,7 +130,8 @@ pub(super) async fn slots(shared: Arc<Shared>, plan: SlotPlan) -> TaskResult {
 pub(super) async fn lineage(shared: Arc<Shared>, leader: MemberName, from: Upstream) -> TaskResult {
     match lineage::ask(&shared.ctx, leader, &from).await {
         Ok(mut lineage) => {
-            lineage.lacks_checkpoint = own_checkpoint::lacking(&shared.ctx, &from, &lineage).await;
+            let compared = own_checkpoint::compare(&shared.ctx, &from, &lineage).await;
+            lineage.own_checkpoint = *compared.as_ref().unwrap_or(&OwnCheckpoint::Unknown);
             lineage.at = crate::clock::now();
             shared.last_leader.send_replace(from.clone());
             let theirs = lineage.history.clone();
@@ -139,7 +140,12 @@ pub(super) async fn lineage(shared: Arc<Shared>, leader: MemberName, from: Upstr
             if same_number::needs_rewrite(&shared.ctx, &shared.upstream()) {
                 shared.unread();
             }
-            TaskResult::Done
+            // As a failure, the next attempt comes after a pause.
+            done(
+                compared.map(drop).map_err(|err| {
+                    format!("could not compare the last checkpoint: {}", chain(&err))
+                }),
+            )
         }
         Err(err) if err.is_refusal() => TaskResult::Refused(chain(&err)),
         Err(err) => TaskResult::Failed(chain(&err)),

@@ -81,7 +81,7 @@ pub struct Standing {
 }
 
 impl Standing {
-    /// What the other members are told after this decision. [`status::timed`] completes it for each request.
+    /// The status for the other members after this decision. [`status::timed`] completes it for each request.
     pub fn status(&self, seen: &Observation, settings: &Settings) -> PeerStatus {
         PeerStatus {
             epoch: self.epoch,

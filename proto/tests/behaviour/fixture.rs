@@ -250,7 +250,7 @@ impl Fixture {
             scene.o.lineage = Some(Lineage {
                 leader: who.into(),
                 at: NOW,
-                lacks_checkpoint: None,
+                own_checkpoint: Default::default(),
                 is_primary: true,
                 system_id: SystemId(SYSTEM),
                 history: TimelineHistory::parse(Timeline(2), "1\t0/50\tno recovery target\n")

@@ -368,7 +368,7 @@ fn a_crashed_primary_starts_without_an_upstream_until_timelines_are_compared() {
         scene.o.lineage = Some(Lineage {
             leader: "node1".into(),
             at: NOW,
-            lacks_checkpoint: None,
+            own_checkpoint: Default::default(),
             is_primary: true,
             system_id: SystemId(SYSTEM),
             history: TimelineHistory::parse(Timeline(2), "1\t0/5000\twhy\n").expect("a history"),

@@ -65,8 +65,10 @@ fn a_postmaster_that_has_published_a_position_is_not_deposed_by_a_standby() {
     assert!(after(7, 8), "not published yet");
 }
 
-/// node2 is on the timeline of node1, which reports that it lacks a checkpoint at this position.
-fn compared(lacks_checkpoint: Option<Lsn>) -> Fixture {
+const LACKING: OwnCheckpoint = OwnCheckpoint::Lacking(Lsn(64));
+
+/// node2 is on the timeline of node1, and has looked for its last checkpoint there.
+fn compared(own_checkpoint: OwnCheckpoint) -> Fixture {
     scene("node2", json!({}), json!({})).with(|scene| {
         scene.o.postgres.control.as_mut().expect("given").checkpoint = Lsn(64);
         // A backup has the state file of the leader.
@@ -80,20 +82,24 @@ fn compared(lacks_checkpoint: Option<Lsn>) -> Fixture {
             is_primary: true,
             system_id: SystemId(SYSTEM),
             history: TimelineHistory::first(),
-            lacks_checkpoint,
+            own_checkpoint,
         });
     })
 }
 
 #[test]
 fn a_standby_with_a_checkpoint_of_its_own_disconnects_and_does_not_stand() {
-    for intact in [None, Some(Lsn(8))] {
+    for intact in [
+        OwnCheckpoint::NotCompared,
+        OwnCheckpoint::Shared,
+        OwnCheckpoint::Lacking(Lsn(8)),
+    ] {
         assert_eq!(compared(intact).job(), ("following".into(), None));
     }
     let of_a_reverted_leader =
-        compared(Some(Lsn(64))).with(|scene| scene.o.postgres.wal_epoch = Epoch(1));
+        compared(LACKING).with(|scene| scene.o.postgres.wal_epoch = Epoch(1));
     assert!(!of_a_reverted_leader.decide().0.standing.forked);
-    let mut forked = compared(Some(Lsn(64)));
+    let mut forked = compared(LACKING);
     assert_eq!(
         forked.job().1,
         Some(Job::Follow {
@@ -109,7 +115,7 @@ fn a_standby_with_a_checkpoint_of_its_own_disconnects_and_does_not_stand() {
 
 #[test]
 fn a_leader_that_responds_only_after_the_start_still_shows_the_fork() {
-    let mut started = compared(Some(Lsn(64))).with(|scene| scene.o.postgres.led = None);
+    let mut started = compared(LACKING).with(|scene| scene.o.postgres.led = None);
     if let Sql::Sample(sample) = &mut started.o.postgres.sql {
         sample.receiver = None;
     }
@@ -120,6 +126,42 @@ fn a_leader_that_responds_only_after_the_start_still_shows_the_fork() {
     });
     started.m = stopped.decide().1;
     assert!(started.decide().0.standing.forked);
+}
+
+#[test]
+fn a_restarted_agent_still_knows_that_the_data_was_a_primary() {
+    for state in [ControlState::ShutDown, ControlState::InProduction] {
+        let mut started = compared(LACKING).doubts().with(|scene| {
+            scene.o.postgres.led = None;
+            scene.m.began = None;
+        });
+        let stopped = started.clone().down().with(|scene| {
+            scene.o.lineage = None;
+            scene.o.postgres.control.as_mut().expect("given").state = state;
+            scene.o.remembered = Some(Box::new(Remembered {
+                scope: scene.s.scope.clone(),
+                system: SystemId(SYSTEM),
+                ..Default::default()
+            }));
+        });
+        started.o.remembered = stopped.decide().0.standing.remember;
+        assert!(started.decide().0.standing.forked, "{state:?}");
+    }
+}
+
+#[test]
+fn former_primary_data_connects_only_after_the_comparison_has_succeeded() {
+    let connects = |own_checkpoint, has_led: bool| {
+        let waiting = compared(own_checkpoint).doubts().with(|scene| {
+            scene.o.postgres.conf.get_or_insert_default().upstream = Upstream::None;
+            scene.o.postgres.led.take_if(|_| !has_led);
+        });
+        let follow = follows("node1");
+        waiting.job().1 == Some(Job::Follow { follow })
+    };
+    assert!(connects(OwnCheckpoint::Shared, true));
+    assert!(connects(OwnCheckpoint::Unknown, false));
+    assert!(!connects(OwnCheckpoint::Unknown, true));
 }
 
 #[test]

@@ -6,14 +6,14 @@ use crate::clock;
 use crate::postgres::connect;
 use crate::postgres::context::PgContext;
 use garden_client::postgres::ConnectError;
-use proto::core::seen::{Lineage, Upstream};
+use proto::core::seen::{Lineage, OwnCheckpoint, Upstream};
 use proto::ids::{MemberName, SystemId};
 use proto::wal::{BadHistory, Timeline, TimelineHistory};
 use std::time::Duration;
 use tokio_postgres::Client;
 
 /// The timeout for all queries together. After it, the next cycle tries again.
-const LIMIT: Duration = Duration::from_secs(5);
+pub(super) const LIMIT: Duration = Duration::from_secs(5);
 
 /// The additional time for comparing the first WAL records of a timeline. Its login may wait for the same dead host.
 const RECORD_LIMIT: Duration = LIMIT;
@@ -36,6 +36,12 @@ pub enum LineageError {
     /// The response lacks a valid value for this field.
     #[error("the server returned no valid {0}")]
     Answer(&'static str),
+    /// The server was promoted or demoted between two queries.
+    #[error("the server has changed its role or timeline")]
+    Changed,
+    /// The local side of a comparison is missing.
+    #[error("could not read the local data directory")]
+    LocalData,
     /// The server did not respond in time.
     #[error("the server did not respond within {}", proto::time::human(LIMIT))]
     Slow,
@@ -73,7 +79,7 @@ pub async fn ask(
         Ok(Lineage {
             leader,
             at: clock::now(),
-            lacks_checkpoint: None,
+            own_checkpoint: OwnCheckpoint::NotCompared,
             is_primary,
             system_id,
             history,

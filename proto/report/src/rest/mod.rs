@@ -94,7 +94,7 @@ pub struct Published {
     pub guardian_unfit: bool,
     /// The highest epoch that this member knows.
     pub epoch: Epoch,
-    /// What the other members are told, without the times; see [`Published::peer_status`].
+    /// The status for the other members, without the times; see [`Published::peer_status`].
     #[serde(default)]
     pub peer: PeerStatus,
     /// The pending requests of operators.

@@ -6,7 +6,8 @@ use super::super::world::World;
 use super::{RECORD, Run};
 use proto::core::judge::standby_names::Form;
 use proto::core::seen::{
-    ControlData, ControlState, DataDir, LocalPostgres, Process, Receiver, Sql, SqlSample, WalSender,
+    ControlData, ControlState, DataDir, LocalPostgres, OwnCheckpoint, Process, Receiver, Sql,
+    SqlSample, WalSender,
 };
 use proto::ids::{Epoch, SystemId};
 use proto::wal::{Lsn, Timeline};
@@ -146,8 +147,11 @@ impl World {
             .then_some(Timeline(node.disk.ckpt_tli))
     }
 
-    /// See [`Lineage::lacks_checkpoint`](proto::core::seen::Lineage::lacks_checkpoint).
-    pub fn checkpoint_unknown_to(&self, n: usize, source: usize) -> Option<Lsn> {
+    /// See [`Lineage::own_checkpoint`](proto::core::seen::Lineage::own_checkpoint).
+    pub fn compare_checkpoint(&mut self, n: usize, source: usize) -> OwnCheckpoint {
+        if self.nodes[n].disk.was_tried && self.rng.u32(0..3) == 0 {
+            return OwnCheckpoint::Unknown;
+        }
         let (ours, theirs) = (&self.nodes[n].disk, &self.nodes[source].disk);
         let is_own = ours.dir == DataDir::Initialised
             && (ours.state.is_of_a_primary() || ours.was_tried)
@@ -155,9 +159,13 @@ impl World {
             && self.nodes[source].pg.writable()
             && !self.has(Mutation::TriedBackupTrusted);
         let end = ours.ckpt + RECORD;
-        let is_lacking =
-            is_own && !self.node_holds(source, (self.branch_at(ours.branch, end), end));
-        is_lacking.then_some(Lsn(ours.ckpt))
+        if !is_own {
+            OwnCheckpoint::NotCompared
+        } else if self.node_holds(source, (self.branch_at(ours.branch, end), end)) {
+            OwnCheckpoint::Shared
+        } else {
+            OwnCheckpoint::Lacking(Lsn(ours.ckpt))
+        }
     }
 
     /// Whether the standby still replays the WAL that it had at its start, and so reports too low a position.

@@ -7,8 +7,8 @@ use super::super::world::{Ev, ToAgent, World};
 use super::{Agent, Asking, api_url, conn_url, index_of};
 use proto::core::judge::status;
 use proto::core::seen::{
-    FailsafeCaller, Host, Lineage, PeerAnswer, PeerStatus, RESPONSE_LIMIT, StoredGrant, Task,
-    TaskResult, Upstream,
+    FailsafeCaller, Host, Lineage, OwnCheckpoint, PeerAnswer, PeerStatus, RESPONSE_LIMIT,
+    StoredGrant, Task, TaskResult, Upstream,
 };
 use proto::fence::Moment;
 use proto::ids::{MemberName, SystemId};
@@ -353,6 +353,7 @@ impl World {
             let refused = TaskResult::Refused("no login".into());
             return self.agent_after(n, wait, ToAgent::Lineage(Err(refused)));
         }
+        let own_checkpoint = self.compare_checkpoint(n, source);
         let disk = &self.nodes[source].disk;
         let lineage = Lineage {
             leader,
@@ -360,7 +361,7 @@ impl World {
             is_primary: !self.nodes[source].pg.in_recovery,
             system_id: SystemId(disk.system),
             history: self.history(disk.branch),
-            lacks_checkpoint: self.checkpoint_unknown_to(n, source),
+            own_checkpoint,
         };
         self.agent_after(n, wait, ToAgent::Lineage(Ok(Box::new(lineage))));
     }
@@ -368,8 +369,12 @@ impl World {
     pub fn lineage_came(&mut self, n: usize, lineage: Result<Box<Lineage>, TaskResult>) {
         let result = match lineage {
             Ok(lineage) => {
+                let result = match lineage.own_checkpoint {
+                    OwnCheckpoint::Unknown => TaskResult::Failed("no comparison".into()),
+                    _ => TaskResult::Done,
+                };
                 self.agent(n).o.lineage = Some(*lineage);
-                TaskResult::Done
+                result
             }
             Err(result) => result,
         };

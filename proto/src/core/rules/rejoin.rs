@@ -388,6 +388,7 @@ fn last_lineage<'a>(cx: &Context<'a>, leader: &MemberName) -> Option<&'a Lineage
         .lineage
         .as_ref()
         .filter(|l| l.leader == asked && l.is_primary && l.at >= since)
+        .filter(|l| !older_data::is_inconclusive(cx, l))
 }
 
 fn ask_lineage(cx: &mut Context, leader: &MemberName) {

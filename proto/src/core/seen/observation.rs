@@ -336,10 +336,30 @@ pub struct Lineage {
     pub system_id: SystemId,
     /// The leader's timeline and ancestors.
     pub history: TimelineHistory,
-    /// The position of the local data's last checkpoint, if that is on the server's timeline and known not to be in
-    /// its WAL. Safe bound for a removal: `None` if that WAL cannot be read. Only the histories are then compared.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub lacks_checkpoint: Option<Lsn>,
+    /// Whether the server's WAL has the local data's last checkpoint.
+    #[serde(default, skip_serializing_if = "OwnCheckpoint::is_not_compared")]
+    pub own_checkpoint: OwnCheckpoint,
+}
+
+/// The result of looking for the local data's last checkpoint in the WAL of a leader on the same timeline.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OwnCheckpoint {
+    /// Only the timeline histories count. The checkpoint cannot be one of our own, or no attempt could compare it: either
+    /// server has removed that WAL, the WAL is encrypted, or the leader does not let the agent read it.
+    #[default]
+    NotCompared,
+    /// Unknown: a server or the local disk did not respond. Another attempt may succeed.
+    Unknown,
+    /// The leader has written the same record.
+    Shared,
+    /// The leader has no such record at this position.
+    Lacking(Lsn),
+}
+
+impl OwnCheckpoint {
+    fn is_not_compared(&self) -> bool {
+        *self == Self::NotCompared
+    }
 }
 
 /// A primary that cannot reach etcd and has asked this member not to take over (a failsafe grant).

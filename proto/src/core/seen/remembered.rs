@@ -2,7 +2,7 @@
 
 use crate::dcs::{LeaseRecord, SyncRecord};
 use crate::ids::{Epoch, MemberName, SystemId};
-use crate::wal::Timeline;
+use crate::wal::{Lsn, Timeline};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -34,6 +34,9 @@ pub struct Remembered {
     /// The local timeline, if this server has run as its primary after losing a part of it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub forked: Option<Timeline>,
+    /// The last checkpoint, if the data was found stopped as a primary that has not led, and has not streamed since.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stopped_at: Option<Lsn>,
 }
 
 impl Remembered {

@@ -268,7 +268,7 @@ mod tests {
         let good = Lineage {
             leader: "b".into(),
             at: MonoTime(0),
-            lacks_checkpoint: None,
+            own_checkpoint: Default::default(),
             is_primary: true,
             system_id: SystemId(7),
             history: TimelineHistory::first(),

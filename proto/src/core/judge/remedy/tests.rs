@@ -48,7 +48,7 @@ fn diverged(rewindable: bool) -> (LocalPostgres, Lineage) {
     let lineage = Lineage {
         leader: "leader".into(),
         at: MonoTime(0),
-        lacks_checkpoint: None,
+        own_checkpoint: Default::default(),
         is_primary: true,
         system_id: SystemId(7),
         history: TimelineHistory::parse(Timeline(2), "1\t0/50\twhy\n").expect("well formed"),

@@ -11,7 +11,7 @@ use crate::core::judge::tenure::Lock;
 use crate::core::judge::{confirmed, lag};
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
-use crate::core::seen::{ControlState, DataDir, Process, SqlSample};
+use crate::core::seen::{ControlState, DataDir, Lineage, OwnCheckpoint, Process, SqlSample};
 use crate::dcs::WalPoint;
 use crate::wal::{Lsn, Timeline};
 
@@ -57,15 +57,46 @@ pub fn take_note(cx: &mut Context) {
 /// A slow leader responds only after the standby has started. The standby streams only after that comparison, which
 /// settles the question.
 fn keep_stop(cx: &mut Context) {
+    let has_just_started = cx.memory.began == Some(cx.seen.now);
+    if has_just_started && let Some(known) = cx.remembered() {
+        cx.memory.own_wal.note_stop(known.stopped_at);
+    }
     let Some(control) = &cx.seen.postgres.control else {
         return;
     };
     let streams = cx.sample().is_some_and(|sample| sample.receiver.is_some());
-    if control.state == ControlState::ShutDown {
+    let is_stopped_primary =
+        control.state == ControlState::ShutDown || (control.state.is_of_a_primary() && !cx.alive());
+    // The state file shows that of a former leader, so a switchover writes nothing more to the disk.
+    if is_stopped_primary && !has_led_last(cx) {
         cx.memory.own_wal.note_stop(Some(control.checkpoint));
     } else if streams || cx.memory.own_wal.stopped_at() != Some(control.checkpoint) {
         cx.memory.own_wal.note_stop(None);
     }
+}
+
+/// Whether the data has led, and has received no WAL from a later leader.
+fn has_led_last(cx: &Context) -> bool {
+    let postgres = &cx.seen.postgres;
+    let led = postgres.led;
+    led.is_some_and(|led| led.native && led.epoch >= postgres.wal_epoch)
+}
+
+/// Whether this data may have written its last checkpoint itself. A real standby has only a leader's checkpoints, so if
+/// a leader lacks one of those, that leader has lost it.
+fn has_written(cx: &Context) -> bool {
+    cx.seen.postgres.control.as_ref().is_some_and(|control| {
+        control.state.is_of_a_primary()
+            || cx.memory.own_wal.stopped_at() == Some(control.checkpoint)
+            || has_led_last(cx)
+    })
+}
+
+/// Whether `lineage` leaves open that our data has left the leader's timeline, so that it must be read again.
+///
+/// The worst case: an intact copy of a stopped primary does not connect for as long as the leader does not respond.
+pub fn is_inconclusive(cx: &Context, lineage: &Lineage) -> bool {
+    lineage.own_checkpoint == OwnCheckpoint::Unknown && has_written(cx)
 }
 
 /// The leader's timeline, if our data has a checkpoint on it that the leader has never written. A backup has one after
@@ -73,14 +104,8 @@ fn keep_stop(cx: &mut Context) {
 fn left_the_leader(cx: &Context) -> Option<Timeline> {
     let (postgres, lineage) = (&cx.seen.postgres, cx.seen.lineage.as_ref()?);
     let control = postgres.control.as_ref()?;
-    // A real standby has only a leader's checkpoints, so it is that leader which has lost one.
-    let has_written = control.state.is_of_a_primary()
-        || cx.memory.own_wal.stopped_at() == Some(control.checkpoint)
-        || postgres
-            .led
-            .is_some_and(|led| led.native && led.epoch >= postgres.wal_epoch);
-    let applies = lineage.lacks_checkpoint == Some(control.checkpoint)
-        && has_written
+    let applies = lineage.own_checkpoint == OwnCheckpoint::Lacking(control.checkpoint)
+        && has_written(cx)
         && cx.lock == Lock::Other(lineage.leader.clone())
         && cx.settings.cluster.standby_cluster.is_none()
         && cx.seen.job.is_none()

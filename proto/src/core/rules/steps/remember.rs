@@ -18,14 +18,15 @@ pub fn to_store(cx: &mut Context) -> Option<Box<Remembered>> {
     // This needs no etcd, and cannot wait for it: the evidence is gone once the server runs as a standby.
     let by_hand = cx.memory.by_hand;
     let forked = cx.memory.own_wal.forked();
-    if let Some(known) = cx
-        .remembered()
-        .filter(|known| known.by_hand != by_hand || known.forked != forked)
-    {
+    let stopped_at = cx.memory.own_wal.stopped_at();
+    if let Some(known) = cx.remembered().filter(|known| {
+        known.by_hand != by_hand || known.forked != forked || known.stopped_at != stopped_at
+    }) {
         cx.memory.etcd.disk_differs();
         return Some(Box::new(Remembered {
             by_hand,
             forked,
+            stopped_at,
             ..known.clone()
         }));
     }
@@ -69,6 +70,7 @@ fn from_etcd(cx: &mut Context) -> Option<Box<Remembered>> {
         writable: cx.settings.cluster.standby_cluster.is_none(),
         by_hand: cx.memory.by_hand,
         forked: cx.memory.own_wal.forked(),
+        stopped_at: cx.memory.own_wal.stopped_at(),
     };
     if before == Some(&now) {
         cx.memory.etcd.disk_matches(view.revision);

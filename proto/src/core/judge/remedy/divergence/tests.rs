@@ -12,7 +12,7 @@ fn lineage() -> Lineage {
     Lineage {
         leader: "leader".into(),
         at: MonoTime(0),
-        lacks_checkpoint: None,
+        own_checkpoint: Default::default(),
         is_primary: true,
         system_id: SystemId(7),
         history: TimelineHistory::parse(Timeline(3), text).expect("well formed"),
