@@ -7,6 +7,7 @@
 //! `SIM_EACH=1` prints the primary stops and failovers of each schedule. `SIM_DEFECT=words` replaces the random faults
 //! by those of a known defect. `SIM_STEP=k` runs only every k-th seed. `SIM_LIKE=n` gives every schedule the faults of
 //! seed n, so that only the timing varies. `SIM_OLDER_DISKS=k` reverts disks in one of k schedules, or with 0 in none.
+//! `SIM_LIST=1` prints the seeds that end without a leader or need an operator, to compare two versions of the rules.
 //! `SIM_TRIED_BACKUPS=k` and `SIM_MEASUREMENTS=k` do the same for backups that were tried, and for measurements that fail.
 
 use sim::effort::{is_quick, number, threads};
@@ -40,8 +41,10 @@ struct Total {
     promotions: u64,
     acks: u64,
     strict: u64,
-    /// The schedules that have ended without a leader, or got one only from an operator.
-    leaderless: u64,
+    /// The seeds whose schedules have ended without a leader.
+    leaderless: Vec<u64>,
+    /// The seeds whose schedules got their leader only with the help of an operator.
+    helped: Vec<u64>,
     time: u64,
     reached: BTreeMap<&'static str, u64>,
     failures: BTreeMap<u64, String>,
@@ -58,7 +61,8 @@ impl Total {
         self.promotions += more.promotions;
         self.acks += more.acks;
         self.strict += more.strict;
-        self.leaderless += more.leaderless;
+        self.leaderless.extend(more.leaderless);
+        self.helped.extend(more.helped);
         self.time += more.time;
         for (what, count) in more.reached {
             *self.reached.entry(what).or_default() += count;
@@ -91,7 +95,11 @@ impl Total {
         self.time += outcome.time;
         let by_operator = outcome.reached("operator-names-candidate")
             || outcome.reached("operator-follows-advice");
-        self.leaderless += u64::from(outcome.leader.is_none() || by_operator);
+        if outcome.leader.is_none() {
+            self.leaderless.push(seed);
+        } else if by_operator {
+            self.helped.push(seed);
+        }
         outcome.trace.add_to(&mut self.reached);
         for defect in defects::OPEN.iter().filter(|d| outcome.reached(d.name)) {
             self.known.entry(defect.name).or_default().push(seed);
@@ -182,10 +190,15 @@ fn report(total: &Total, took: Duration) {
         count("primary-stopped-by-agent"),
         total.promotions
     );
-    println!(
-        "{} schedules ended without a leader, or needed an operator to name one",
-        total.leaderless
-    );
+    for (what, seeds) in [
+        ("ended without a leader", &total.leaderless),
+        ("needed an operator to name a leader", &total.helped),
+    ] {
+        println!("{} schedules {what}", seeds.len());
+        if number("SIM_LIST").is_some() {
+            println!("    {seeds:?}");
+        }
+    }
     print!("{}", coverage::table(&total.reached));
     for defect in defects::OPEN {
         let seeds = total.known.get(defect.name).map_or(&[][..], Vec::as_slice);
