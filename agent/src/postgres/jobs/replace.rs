@@ -12,8 +12,8 @@ use std::time::Duration;
 use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
 
-/// Timeout of a query on the source, including the login.
-const SOURCE_LIMIT: Duration = Duration::from_secs(5);
+/// Timeout of a query on the source. A database may have a million files.
+const SOURCE_LIMIT: Duration = Duration::from_secs(60);
 
 /// Opens each file that is not named in `$1` or below such a directory. A socket or a FIFO has no size.
 const OPEN_ALL: &str = "WITH RECURSIVE found(path) AS ( \
@@ -23,16 +23,28 @@ const OPEN_ALL: &str = "WITH RECURSIVE found(path) AS ( \
 
 const TABLESPACES: &str = "SELECT pg_tablespace_location(oid) FROM pg_tablespace";
 
-/// Returns `None` if the source does not respond, or admits only the replication user.
+/// Returns `None` if the source does not respond, or admits only the replication user. The job then continues, because
+/// its program reports the same obstacles, only later.
 async fn ask<T>(
     job: &JobCx,
     source: &Upstream,
     query: impl AsyncFnOnce(Client) -> Option<T>,
 ) -> Result<Option<T>, JobError> {
-    let asked = async { query(lineage::session(job.ctx(), source).await.ok()?).await };
+    let asked = async {
+        let client = lineage::session(job.ctx(), source).await.ok()?;
+        let allow = format!("SET statement_timeout = {}", 2 * SOURCE_LIMIT.as_millis());
+        client.batch_execute(&allow).await.ok()?;
+        query(client).await
+    };
     let limited = tokio::time::timeout(SOURCE_LIMIT, asked);
     let ended = job.cancel.run_until_cancelled(limited).await;
-    Ok(ended.ok_or(JobError::Cancelled)?.ok().flatten())
+    Ok(ended.ok_or(JobError::Cancelled)?.unwrap_or_else(|_| {
+        tracing::warn!(
+            "could not check the source's files within {}; continuing without that check",
+            proto::time::human(SOURCE_LIMIT)
+        );
+        None
+    }))
 }
 
 /// Fails if the member's own files cannot be kept, or if the server `copied` cannot read one of its files.
