@@ -44,6 +44,9 @@ const PASSED_ON: [Signal; 6] = [
     Signal::SIGUSR2,
 ];
 
+/// Set in the environment of an agent that pid 1 has started.
+const BELOW_FIRST_PROCESS: &str = "GARDEN_BELOW_FIRST_PROCESS";
+
 /// How the agent ended.
 enum End {
     /// The agent exited intentionally, with this status.
@@ -97,6 +100,9 @@ fn start(words: &[OsString]) -> std::io::Result<Pid> {
     let program = super::this_program();
     let mut command = Command::new(&program);
     command.arg0(super::called(&program)).args(words);
+    if is_first_process() {
+        command.env(BELOW_FIRST_PROCESS, "1");
+    }
     let unblock = || {
         let none = SigSet::empty();
         pthread_sigmask(SigmaskHow::SIG_SETMASK, Some(&none), None).map_err(std::io::Error::from)
@@ -151,6 +157,11 @@ fn judge(status: WaitStatus, asked_to_end: bool) -> End {
         }
         _ => End::Crash,
     }
+}
+
+/// Whether the exit of this agent ends the container's init process, and with it all other processes.
+pub fn ends_container() -> bool {
+    std::env::var_os(BELOW_FIRST_PROCESS).is_some() && nix::unistd::getppid().as_raw() == 1
 }
 
 /// Whether this process has pid 1, as in a container, and must therefore act as the init process.

@@ -7,6 +7,7 @@ use proto::core::seen::{Job, Urgency};
 impl Member {
     pub(super) fn terminate(&mut self) {
         let requests = &mut self.observation.requests;
+        requests.ends_container = garden_guardian::supervise::ends_container();
         let was_parking = std::mem::take(&mut self.parking);
         if std::mem::replace(&mut requests.shutdown, true) && !was_parking {
             requests.urgency = Urgency::Now;

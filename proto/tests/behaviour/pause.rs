@@ -487,6 +487,18 @@ fn a_pause_does_not_interrupt_a_running_stop() {
     assert_eq!(told(false), ("shutdown-done".into(), true));
 }
 
+#[test]
+fn in_pause_postgresql_is_stopped_before_its_container_ends() {
+    for name in ["node1", "node2"] {
+        let stopping = scene(name, paused(), json!({})).with(|scene| {
+            scene.o.requests.shutdown = true;
+            scene.o.requests.ends_container = true;
+        });
+        assert!(matches!(stopping.job().1, Some(Job::Stop { .. })));
+        assert_eq!(stopping.down().job().0, "shutdown-done");
+    }
+}
+
 /// If the unresponsive primary were mistaken for a standby, it could write without a deadline while another member
 /// leads.
 #[test]

@@ -4,7 +4,11 @@ mod long {
     use crate::disks::{COUNT, ROWS, builder, shell, start_leader, until};
     use anyhow::{Result, ensure};
     use chaos_tests::process::{Launch, Process};
-    use chaos_tests::{Cluster, Member, cluster_test};
+    use chaos_tests::steps::SETTLE_LIMIT;
+    use chaos_tests::template::SCOPE;
+    use chaos_tests::{Cluster, Member, cluster_test, wait};
+    use nix::sys::signal::{Signal, kill};
+    use nix::unistd::Pid;
     use serde_json::json;
     use std::collections::BTreeMap;
     use std::path::Path;
@@ -17,13 +21,24 @@ mod long {
         cluster: &Cluster,
         member: &Member,
         namespaces: &str,
+        mount: (&Path, &Path),
+    ) -> Result<Process> {
+        start_container_with("", cluster, member, namespaces, mount)
+    }
+
+    /// With the `prefix` "exec", the agent replaces the shell as the first process.
+    fn start_container_with(
+        prefix: &str,
+        cluster: &Cluster,
+        member: &Member,
+        namespaces: &str,
         (volume, path): (&Path, &Path),
     ) -> Result<Process> {
         member.edit(&json!({ "postgresql": { "data_dir": path.join("data") } }))?;
         let config = cluster.dir().join(format!("{}.yml", member.name));
         std::fs::copy(&member.config, &config)?;
         let script = format!(
-            "mount --bind {} {} && setpriv --reuid postgres --regid postgres --clear-groups {} {}; exit",
+            "mount --bind {} {} && {prefix} setpriv --reuid postgres --regid postgres --clear-groups {} {}; exit",
             volume.display(),
             path.display(),
             cluster.binaries().agent.display(),
@@ -70,6 +85,42 @@ mod long {
     #[test]
     fn so_do_two_whose_directories_exist() {
         cluster_test("existing_directories", both_run("", "mkdir -m 700 data"));
+    }
+
+    #[test]
+    fn in_pause_a_container_stops_cleanly_and_the_advice_brings_its_primary_back() {
+        cluster_test("paused_container", async {
+            let cluster = builder(2)?.prepare()?;
+            let (leader, standby) = (cluster.member(0)?, cluster.member(1)?);
+            let mount = (leader.dir.as_path(), leader.dir.as_path());
+            let start = || start_container_with("exec", &cluster, leader, OWN_PROCESSES, mount);
+            cluster.start_etcd().await?;
+            let mut container = start()?;
+            leader.sql_until("SELECT pg_is_in_recovery()", "f").await?;
+            standby.start()?;
+            standby.streams_from(leader.postgres_port).await?;
+            cluster.ctl_ok(&["pause", "--wait"]).await?;
+
+            let children = format!("/proc/{0}/task/{0}/children", container.pid());
+            let first = std::fs::read_to_string(children)?.trim().parse()?;
+            kill(Pid::from_raw(first), Signal::SIGTERM)?;
+            ensure!(container.wait(SETTLE_LIMIT).is_some(), "it still runs");
+            let has_crashed = leader.data_dir().join("postmaster.pid").exists();
+            ensure!(!has_crashed, "PostgreSQL was killed");
+
+            let _container = start()?;
+            wait::until("the advice", SETTLE_LIMIT, || async {
+                let explained = cluster.ctl(&["explain"]).await;
+                let (_, printed) = explained.map_err(|err| err.to_string())?;
+                let advises = printed.contains("has led last");
+                advises.then_some(()).ok_or(printed)
+            })
+            .await?;
+            let restart = ["restart", SCOPE, &leader.name, "--force"];
+            cluster.ctl_ok(&restart).await?;
+            leader.sql("CREATE TABLE later ()").await?;
+            standby.sql_until("SELECT count(*) FROM later", "0").await
+        });
     }
 
     /// A second container gets node1's volume at `path`, and starts PostgreSQL only after node1 has stopped.

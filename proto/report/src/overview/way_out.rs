@@ -5,7 +5,7 @@ use crate::rest::MemberReport;
 use crate::rest::live::SILENT;
 use proto::core::judge::election::Obstacle;
 use proto::core::judge::{confirmed, election, failsafe, tenure};
-use proto::core::reason::Cause;
+use proto::core::reason::{Cause, Reason};
 use proto::dcs::{MemberRecord, PgState, RecordState, Trouble};
 use proto::ids::MemberName;
 
@@ -110,6 +110,20 @@ impl WayOut {
         let starts = state == Some(PgState::Starting.as_str());
         (starts && record.state == RecordState::Held && !facts.config.pause)
             .then_some(&record.owner)
+    }
+
+    /// The last leader, if its agent runs and only the pause keeps it from starting PostgreSQL. That start loses nothing.
+    pub fn stopped_in_pause(facts: &Facts) -> Option<&MemberName> {
+        let name = &facts.view.record.as_ref()?.record.owner;
+        let record = facts.view.member(name)?;
+        let report = facts.reports.get(name)?.as_ref().ok()?;
+        let is_stopped = report.rule.as_deref() == Some(Reason::PausedDown.rule());
+        let is_last = tenure::is_native(&facts.view)
+            && facts.leader().is_none_or(|leader| leader == name)
+            && !facts
+                .members()
+                .any(|(_, other)| other.is_primary() && other.is_running());
+        (is_stopped && is_last && works(record)).then_some(name)
     }
 
     /// The advice, without a final full stop.

@@ -18,19 +18,25 @@ use std::time::Duration;
 /// commits hang no longer than this).
 const LEAVE_SYNC_LIMIT: Duration = Duration::from_secs(4);
 
-/// Stops PostgreSQL cleanly and releases the lock. During a pause both are left as they are.
+/// Stops PostgreSQL cleanly and releases the lock. During a pause both are left as they are, unless the exit would kill
+/// PostgreSQL. Its clean stop then takes at worst the container's time limit, and ends with the same kill.
 pub fn shutdown(cx: &mut Context) -> Reason {
     cx.probe(Duration::from_millis(100));
     let stopping = cx.is_stopping();
     // Guarantee S2: a running stop is completed. The pause flag may be outdated, and exiting would
     // leave a primary that nothing kills when its lease expires.
-    if cx.paused() && !stopping {
+    let ends_container = cx.seen.requests.ends_container;
+    if cx.paused() && !stopping && !(ends_container && cx.alive()) {
         if hold::delays_exit(cx) {
             return Reason::WaitSuccessor;
         }
+        let why = match ends_container {
+            true => "shut down",
+            false => "PostgreSQL is not stopped, because the cluster is paused",
+        };
         cx.push(Action::Exit {
             code: 0,
-            why: "PostgreSQL is not stopped, because the cluster is paused".into(),
+            why: why.into(),
         });
         return Reason::ShutdownDone;
     }
@@ -51,7 +57,10 @@ pub fn shutdown(cx: &mut Context) -> Reason {
         return give_up_waiting(cx, job.started).unwrap_or(Reason::ShutdownStop);
     }
     if cx.alive() {
-        if let Some(reason) = leave_sync(cx).or_else(|| prepare(cx)) {
+        // In pause no member takes over, so there is nothing to prepare.
+        if !cx.paused()
+            && let Some(reason) = leave_sync(cx).or_else(|| prepare(cx))
+        {
             return reason;
         }
         let timeout = cx.settings.cluster.primary_stop_timeout;

@@ -18,6 +18,9 @@ pub struct OperatorRequests {
     /// How long the shutdown may keep serving clients.
     #[serde(default)]
     pub urgency: Urgency,
+    /// The agent's exit ends its container, whose other processes the kernel then kills.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ends_container: bool,
 }
 
 /// An accepted `POST /restart`.
