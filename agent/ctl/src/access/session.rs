@@ -41,6 +41,9 @@ pub const SILENCE_LIMIT: Duration = Duration::from_secs(30);
 /// How an agent's response begins while `upgrade` or `restore` has parked it.
 const PARKED: &str = "this member is parked";
 
+/// The requests of a command that changes the cluster's system identifier while it runs.
+const OF_UPGRADES: [&str; 3] = ["garden/procedure", "garden/checkpoint", "garden/analyze"];
+
 /// Number of retries after a connection has failed or was broken.
 const RETRIES: u32 = 3;
 
@@ -148,8 +151,16 @@ impl Session {
         let etcd = self.etcd(scope, group)?;
         let snapshot = etcd.read(ETCD_LIMIT).await?;
         let mut cluster = Cluster::new(scope, group.group, snapshot, etcd);
+        self.note_system(&cluster);
         self.refresh(&mut cluster).await;
         Ok(cluster)
+    }
+
+    /// Makes the members prove the system identifier, too. An upgrade by hand, in pause, changes theirs before etcd's.
+    fn note_system(&self, cluster: &Cluster) {
+        let view = Some(&cluster.view).filter(|_| !cluster.config.pause);
+        *self.subject.lock().unwrap_or_else(PoisonError::into_inner) =
+            ClusterIdentity::of(&cluster.scope, view);
     }
 
     /// A client for this cluster's keys in the v2 store of the same etcd servers.
@@ -174,6 +185,7 @@ impl Session {
         match read {
             Ok(snapshot) => {
                 let mut cluster = Cluster::new(scope, group.group, snapshot, etcd.clone());
+                self.note_system(&cluster);
                 expired_keys::complete(self, &cluster.scope, &mut cluster.view).await;
                 let ((), full) = tokio::join!(self.refresh(&mut cluster), etcd.is_full());
                 cluster.etcd_full = full;
@@ -231,7 +243,6 @@ impl Session {
                 "use the name that the configuration has as scope",
             );
         }
-        // The system identifier is not compared: `reinit` and `upgrade` address members whose data has another one.
         *self.subject.lock().unwrap_or_else(PoisonError::into_inner) =
             ClusterIdentity::of(scope, None);
         Ok(EtcdClient::open(
@@ -339,6 +350,7 @@ impl Session {
         &self,
         name: &MemberName,
         record: &MemberRecord,
+        endpoint: &str,
         limit: Duration,
     ) -> CtlResult<()> {
         let member = name.to_string();
@@ -346,10 +358,15 @@ impl Session {
             match self.request(record, Method::GET, None, None, limit).await {
                 Ok(response) => {
                     let status = response.json().unwrap_or_default();
-                    let found = status
+                    let mut found = status
                         .as_object()
                         .map(Identity::of_status)
                         .unwrap_or_default();
+                    // Our own member runs no server on foreign data, and needs `reinit` then.
+                    let runs = status.get("state").and_then(Value::as_str) == Some("running");
+                    if !runs || OF_UPGRADES.contains(&endpoint) {
+                        found.system_id = None;
+                    }
                     let subject = self.subject.lock().unwrap_or_else(PoisonError::into_inner);
                     if subject.is_member(name, &found) {
                         return Ok(());
@@ -385,11 +402,12 @@ impl Session {
         let limit = match (&method, endpoint) {
             (&Method::POST, "restart") => RESTART_LIMIT,
             (&Method::POST, "garden/procedure") => SILENCE_LIMIT,
-            (&Method::DELETE, "switchover") => QUESTION_LIMIT,
+            (&Method::DELETE, "switchover") | (&Method::POST, "garden/drain") => QUESTION_LIMIT,
             _ => REQUEST_LIMIT,
         };
         if method != Method::GET {
-            self.prove(name, record, limit.min(SILENCE_LIMIT)).await?;
+            self.prove(name, record, endpoint, limit.min(SILENCE_LIMIT))
+                .await?;
         }
         let answer = match (&method, endpoint) {
             (

@@ -5,7 +5,7 @@ use super::successors::Successors;
 use super::wait::{self, Health};
 use crate::access::cluster::Cluster;
 use crate::access::progress::Progress;
-use crate::access::session::{QUESTION_LIMIT, Session};
+use crate::access::session::Session;
 use crate::args::Roll;
 use crate::error::{CtlResult, says};
 use crate::{access::held, access::order, say};
@@ -104,7 +104,7 @@ impl Run<'_> {
         }
         if !self.args.now {
             self.shorten_recovery(cluster, name).await?;
-            self.wait_for_readers(record).await;
+            self.wait_for_readers(name, record).await;
         }
         let work = async {
             // Check the cluster again: while clients were being drained, this standby may have been
@@ -116,12 +116,12 @@ impl Run<'_> {
         };
         let mut work = std::pin::pin!(work);
         let result = loop {
-            self.drain(record, DRAIN_SECONDS).await;
+            self.drain(name, record, DRAIN_SECONDS).await;
             if let Ok(result) = tokio::time::timeout(DRAIN_POLL * 4, work.as_mut()).await {
                 break result;
             }
         };
-        self.drain(record, 0).await;
+        self.drain(name, record, 0).await;
         result
     }
 
@@ -141,9 +141,9 @@ impl Run<'_> {
     }
 
     /// Waits for the load balancers to stop using the standby, and for its open transactions to finish.
-    async fn wait_for_readers(&self, record: &MemberRecord) {
+    async fn wait_for_readers(&self, name: &MemberName, record: &MemberRecord) {
         let (began, least) = (Instant::now(), Duration::from_secs(self.args.drain));
-        while let Some(open) = self.drain(record, DRAIN_SECONDS).await {
+        while let Some(open) = self.drain(name, record, DRAIN_SECONDS).await {
             let waited = began.elapsed();
             if waited >= least && open == 0 {
                 return;
@@ -158,14 +158,11 @@ impl Run<'_> {
 
     /// Makes a standby fail `/replica` for `seconds`. Returns its number of open transactions; `None` if it cannot be
     /// drained.
-    async fn drain(&self, record: &MemberRecord, seconds: u64) -> Option<u64> {
-        let (endpoint, body) = (
-            Some("garden/drain"),
-            to_text(&json!({ "seconds": seconds })),
-        );
-        let request =
-            self.session
-                .request(record, Method::POST, endpoint, Some(body), QUESTION_LIMIT);
+    async fn drain(&self, name: &MemberName, record: &MemberRecord, seconds: u64) -> Option<u64> {
+        let body = Some(to_text(&json!({ "seconds": seconds })));
+        let request = self
+            .session
+            .demand(name, record, Method::POST, "garden/drain", body);
         let document = request.await.ok()?.json().ok()?;
         Some(document.get("transactions")?.as_u64().unwrap_or(0))
     }

@@ -23,6 +23,8 @@ async fn no_command_changes_a_server_that_is_not_the_member() {
         status("demo", "gd-a"),
         status("shop", "gd-c"),
         String::from("It works!"),
+        // A test cluster has the same names.
+        status("demo", "gd-c").replacen('{', r#"{"database_system_identifier":"7","#, 1),
     ];
     for other in &others {
         stage.agents.answer("gd-c", "GET /patroni", 200, other);
