@@ -72,6 +72,13 @@ pub enum Stage {
     Finish,
 }
 
+impl Stage {
+    /// Whether members may be parked in this stage.
+    pub fn parks(self) -> bool {
+        matches!(self, Self::Stop | Self::Undo | Self::Start)
+    }
+}
+
 /// The value of `/procedure`. No rule of the election reads it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Procedure {

@@ -13,6 +13,7 @@ use proto::config::{ClusterConfig, Tags};
 use proto::dcs::txn::TxnOutcome;
 use proto::dcs::{ClusterView, MemberRecord, Snapshot, Txn};
 use proto::ids::MemberName;
+use proto::procedure::Procedure;
 use proto::time::WallTime;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -79,6 +80,18 @@ impl Cluster {
         self.words.get(name)?.as_ref().ok()
     }
 
+    /// The members that have no key because an upgrade or a restore has parked them.
+    pub fn parked(&self) -> Vec<MemberName> {
+        let procedure = Procedure::read(&self.snapshot).ok().flatten();
+        let parking = procedure.filter(|procedure| procedure.stage.parks());
+        let members = parking
+            .into_iter()
+            .flat_map(|procedure| procedure.members.into_keys());
+        members
+            .filter(|name| self.view.member(name).is_none())
+            .collect()
+    }
+
     /// The cluster's state in the form from which [`garden_report::overview`] derives problems and the failover forecast.
     pub fn facts(&self) -> Facts {
         let problems = self.view.config.document().map(dynamic::problems);
@@ -94,6 +107,7 @@ impl Cluster {
                 (None, false) => EtcdState::Available,
             },
             heard: self.heard.clone(),
+            parked: self.parked(),
             reports: self.words.clone(),
             profiles: self.profiles.clone(),
             receipts: Vec::new(),

@@ -43,7 +43,13 @@ pub fn records(patient: &Patient<'_>, notes: &mut Notes) {
 /// Reports missing members whose consent the leader would need to stay primary during an etcd outage (failsafe mode).
 pub fn member_list(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "list of members";
+    let parked = patient.cluster.parked();
     for name in failsafe::missing(&patient.cluster.view, &patient.cluster.config) {
+        if parked.contains(&name) {
+            let text = format!("{name} is parked, so an outage of etcd would stop the primary");
+            notes.warn(CHECK, text);
+            continue;
+        }
         notes.warn(
             CHECK,
             format!(

@@ -4,6 +4,7 @@ use super::course::{self, Found};
 use super::plan;
 use super::run::{Run, primary};
 use crate::access::cluster::Cluster;
+use crate::access::poolers::Poolers;
 use crate::access::session::Session;
 use crate::args::Restore;
 use crate::error::{CtlError, CtlResult, chain, declined, says};
@@ -101,6 +102,16 @@ async fn planned(
     );
     say!("  3. Clone the standbys. Until then no failover is possible.");
     plan::without_standby(&cluster.config).inspect(|text| say!("  {text}"));
+    if cluster.config.is_synchronous() && cluster.config.synchronous_mode_strict {
+        // A console that refuses the login is reported when the clients are to be held.
+        let poolers = Poolers::survey(session, cluster).await.unwrap_or_default();
+        poolers.wait_limit().inspect(|limit| {
+            say!(
+                "  If the first clone takes longer than PgBouncer's query_wait_timeout of {} s, the clients in its queue are disconnected.",
+                limit.as_secs()
+            )
+        });
+    }
     plan::lost_slots(&reports).inspect(|slots| {
         say!("  The consumers of the logical slots {slots} need a new copy of the data.")
     });
@@ -111,14 +122,20 @@ async fn planned(
 }
 
 /// Only a primary archives its current segment, so a failover in progress is awaited. At worst, the restore of a
-/// cluster that gets no primary begins `ttl` later.
+/// cluster that has data but gets no primary begins `ttl` later.
 async fn archive_latest_wal(run: &Run<'_>) -> CtlResult<()> {
     let limit = run.cluster.config.timing.ttl();
-    let leader = run.until(&run.procedure.origin, "lead", limit, primary);
-    run.agents
-        .ask(&leader.await?, Step::Archive)
-        .await
-        .map(drop)
+    let settled = |now: &Cluster| match primary(now) {
+        None => (now.facts().are_all_empty()).then_some(None),
+        leader => Some(leader),
+    };
+    match run
+        .until(&run.procedure.origin, "lead", limit, settled)
+        .await?
+    {
+        Some(leader) => run.agents.ask(&leader, Step::Archive).await.map(drop),
+        None => says("no member has data", "restore what the archive has"),
+    }
 }
 
 async fn forward(run: &mut Run<'_>, args: &Restore) -> CtlResult<()> {

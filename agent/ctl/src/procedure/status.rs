@@ -71,11 +71,21 @@ pub fn unfinished(cluster: &Cluster) -> Option<(String, bool)> {
         Ok(found) => found?,
         Err(why) => return Some((why, false)),
     };
-    let parked = matches!(procedure.stage, Stage::Stop | Stage::Undo | Stage::Start);
-    let state = match (parked, procedure.poolers.is_null()) {
-        (true, false) => "has parked members and paused PgBouncer. If its command has ended,",
-        (true, true) => "has parked members. If its command has ended,",
-        (false, _) => "is not finished:",
+    let parked = procedure.stage.parks();
+    let names: Vec<String> = cluster.parked().iter().map(ToString::to_string).collect();
+    let whom = match names.is_empty() {
+        true => String::from("members"),
+        false => names.join(", "),
+    };
+    // The command resumes PgBouncer once a primary accepts clients, and etcd does not show that.
+    let poolers = match (procedure.poolers.is_null(), cluster.leader()) {
+        (true, _) => "",
+        (false, None) => " and paused PgBouncer",
+        (false, Some(_)) => ", and PgBouncer may be paused",
+    };
+    let state = match parked {
+        true => format!("has parked {whom}{poolers}. If its command has ended,"),
+        false => String::from("is not finished:"),
     };
     let strict = match (procedure.stage, procedure.strict_meanwhile) {
         (Stage::Start, Some(true)) => ". Until then synchronous_mode_strict is on",

@@ -134,7 +134,8 @@ fn after_the_loss_of_all_data_the_last_archived_commit_is_restored() {
             .key_until("members/node1", "its key", |key| !key.is_null())
             .await?;
         refused(cluster, &to(time), "the archive has no commit after 2").await?;
-        cluster.ctl_ok(&to("latest")).await?;
+        let printed = cluster.ctl_ok(&to("latest")).await?;
+        ensure!(printed.contains("no member has data"), "{printed}");
         leader.sql_until(ORDERS, "1").await
     });
 }

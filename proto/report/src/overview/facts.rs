@@ -54,6 +54,8 @@ pub struct Facts {
     /// Facts from the agents' live status that etcd lacks; the result of
     /// [`refresh`](crate::rest::live::refresh).
     pub heard: Heard,
+    /// The members that an upgrade or a restore has parked. They have no key, but are not missing.
+    pub parked: Vec<MemberName>,
     /// What the agents report about themselves. It may be empty.
     pub reports: Reports,
     /// The members' values in force, where they were requested and received.
@@ -103,6 +105,8 @@ impl Facts {
                 missing.push(slot.as_str().into());
             }
         }
+        let parked: Vec<_> = self.parked.iter().map(MemberName::slot_name).collect();
+        missing.retain(|name| !parked.contains(&name.slot_name()));
         missing
     }
 
