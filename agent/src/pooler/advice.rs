@@ -9,30 +9,49 @@ use tokio::task::JoinSet;
 /// The lowest safe `query_wait_timeout` and `query_timeout` in seconds. A pause may keep clients waiting nearly this long.
 const QUERY_WAIT_MIN: f64 = 10.0;
 
-/// One sentence for each problem of the configured poolers, as seen from this member. `None` without poolers.
-pub async fn findings(ctx: &PgContext) -> Option<Vec<String>> {
+/// What this member finds in the configured poolers.
+#[derive(Debug, Default)]
+pub struct Findings {
+    /// One sentence for each problem. `None` without poolers.
+    pub problems: Option<Vec<String>>,
+    /// The consoles of the poolers that do not support prepared statements. That is no problem with suitable drivers.
+    pub without_prepared_statements: Vec<String>,
+}
+
+/// Checks all configured poolers at once.
+pub async fn findings(ctx: &PgContext) -> Findings {
     let mut tasks = JoinSet::new();
     for pooler in ctx.cluster().poolers.clone() {
         let ctx = ctx.clone();
         tasks.spawn(async move {
-            let (console, route) = tokio::join!(of_console(&ctx, &pooler), of_route(&ctx, &pooler));
-            let found = console.into_iter().chain(route);
-            let named = found.map(|problem| format!("{}: {problem}", pooler.console));
-            named.collect::<Vec<_>>()
+            let login = &ctx.config().pooler_authentication;
+            let state = async { State::read(&Console::open(login, &pooler).await?, &pooler).await };
+            let (state, route) = tokio::join!(state, of_route(&ctx, &pooler));
+            (pooler, state, route)
         });
     }
-    let found = tasks.join_all().await;
-    (!found.is_empty()).then(|| found.concat())
+    let mut found = Findings::default();
+    for (pooler, state, route) in tasks.join_all().await {
+        let problems = match &state {
+            Ok(state) => of_console(ctx, &pooler, state).await,
+            Err(err) => vec![err.to_string()],
+        };
+        let named = problems.into_iter().chain(route);
+        let named = named.map(|problem| format!("{}: {problem}", pooler.console));
+        found.problems.get_or_insert_default().extend(named);
+        // PgBouncer has had this setting since version 1.21.
+        if state.is_ok_and(|state| matches!(state.setting("max_prepared_statements"), "" | "0")) {
+            found
+                .without_prepared_statements
+                .push(pooler.console.to_string());
+        }
+    }
+    found
 }
 
-async fn of_console(ctx: &PgContext, pooler: &Pooler) -> Vec<String> {
+async fn of_console(ctx: &PgContext, pooler: &Pooler, state: &State) -> Vec<String> {
     let config = ctx.config();
     let login = &config.pooler_authentication;
-    let state = async { State::read(&Console::open(login, pooler).await?, pooler).await };
-    let state = match state.await {
-        Ok(state) => state,
-        Err(err) => return vec![err.to_string()],
-    };
     let databases = pooler.databases.iter().filter_map(|name| {
         let why = state.why_not(name)?;
         Some(format!("database {name} {why}; its clients are not held"))

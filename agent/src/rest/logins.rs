@@ -59,10 +59,11 @@ pub(super) async fn logins(State(shared): State<Arc<Shared>>) -> Answer {
     );
     let refused = refused
         .iter()
-        .map(|(name, found)| (name.as_str(), told(found)));
+        .map(|(name, found)| (name.as_str(), described(found)));
     let refused: BTreeMap<_, _> = refused.collect();
     let document = to_text(
-        &json!({ "refused": refused, "problems": problems, "poolers": poolers, "unreachable": unreachable }),
+        &json!({ "refused": refused, "problems": problems, "poolers": poolers.problems,
+            "without_prepared_statements": poolers.without_prepared_statements, "unreachable": unreachable }),
     );
     let at = clock::now();
     *last = Some(Tried {
@@ -92,7 +93,7 @@ fn other_agents(shared: &Shared, view: &ClusterView) -> BTreeMap<MemberName, Str
         .collect()
 }
 
-fn told(refusals: &[Refusal]) -> Value {
+fn described(refusals: &[Refusal]) -> Value {
     let one = |refused: &Refusal| json!({"user": refused.user, "for": refused.purpose, "reason": refused.reason, "cause": refused.cause});
     refusals.iter().map(one).collect()
 }

@@ -164,6 +164,21 @@ fn doctor_names_settings_that_stall_clients_and_such_poolers_are_left_out() {
     });
 }
 
+#[test]
+fn doctor_names_a_pooler_without_prepared_statements() {
+    cluster_test("pooler_unprepared", async {
+        let cluster = cluster(json!(null)).await?;
+        let bouncer = PgBouncer::start(&cluster, 0).await?;
+        // Versions before 1.21 refuse the name, and behave as with 0.
+        let _ = bouncer.command("SET max_prepared_statements = 0").await;
+        pgbouncer::register(&cluster, &[&bouncer]).await?;
+        bouncer.serves().await?;
+        let (_, printed) = cluster.ctl(&["doctor"]).await?;
+        ensure!(printed.contains("max_prepared_statements"), "{printed}");
+        Ok(())
+    });
+}
+
 /// Waits until `/hold` shows a finished hold.
 pub async fn resumed(cluster: &Cluster) -> Result<()> {
     let is_over = |hold: &serde_json::Value| hold["paused"] == json!([]);

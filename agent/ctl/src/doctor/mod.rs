@@ -124,6 +124,8 @@ pub struct Documents {
     pub logins: Value,
     /// The problems that the agent has found in the poolers; null if it has not checked them.
     pub poolers: Value,
+    /// The consoles of the poolers that do not support prepared statements.
+    pub without_prepared_statements: Vec<String>,
     /// The prerequisites of a failover that the member lacks; `None` if the agent has not checked them.
     pub problems: Option<Vec<Problem>>,
     /// Seconds by which the member's clock is ahead of the local clock; negative if it is behind.
@@ -420,6 +422,8 @@ async fn trial(session: &Session, record: &MemberRecord) -> Option<Documents> {
     Some(Documents {
         logins: field("refused"),
         poolers: field("poolers"),
+        without_prepared_statements: serde_json::from_value(field("without_prepared_statements"))
+            .unwrap_or_default(),
         problems: serde_json::from_value(field("problems")).ok(),
         unreachable: serde_json::from_value(field("unreachable")).ok(),
         ..Documents::default()

@@ -2,7 +2,7 @@
 
 use super::Patient;
 use super::notes::Notes;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 const CHECK: &str = "poolers";
 
@@ -21,8 +21,15 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
         return;
     }
     let mut found: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    let mut unprepared = BTreeSet::new();
     let statuses = patient.statuses();
     for (name, documents) in statuses.members {
+        unprepared.extend(
+            documents
+                .without_prepared_statements
+                .iter()
+                .map(String::as_str),
+        );
         let problems: Vec<&str> = match documents.poolers.as_array() {
             Some(problems) => problems.iter().filter_map(|text| text.as_str()).collect(),
             None => vec![UNCHECKED],
@@ -34,11 +41,15 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
     for (problem, members) in found {
         notes.warn(CHECK, format!("{problem} ({})", members.join(", ")));
     }
-    notes.else_pass(
-        CHECK,
-        statuses.evidence,
-        "every member can pause and resume the poolers",
-    );
+    let mut text = String::from("every member can pause and resume the poolers");
+    // No warning, because it could not be cleared with Debian 12's PgBouncer.
+    if !unprepared.is_empty() {
+        let consoles = Vec::from_iter(unprepared).join(", ");
+        text += &format!(
+            ". Drivers must not prepare statements through {consoles}, where max_prepared_statements is missing or 0"
+        );
+    }
+    notes.else_pass(CHECK, statuses.evidence, text);
 }
 
 const UNCHECKED: &str =
