@@ -95,6 +95,31 @@ mod long {
     }
 
     #[test]
+    fn a_members_own_files_outlast_reinit_on_a_disk_without_room_for_a_directory() {
+        cluster_test("reinit_without_room", async {
+            let cluster = builder(2)?.disks(true).prepare()?;
+            let (leader, standby) = (start_leader(&cluster).await?, cluster.member(1)?);
+            standby.start()?;
+            cluster.led_by(0).await?;
+            shell(standby, "cd disk/data; echo mine >server.key")?;
+            let fill = "cd disk/data/base; for size in 64M 1M 4K; do
+                while fallocate -l $size $(mktemp filler.XXXXXX); do :; done; done; ! mkdir ../../probe";
+            shell(standby, fill)?;
+            let reinit = [
+                "reinit",
+                chaos_tests::template::SCOPE,
+                &standby.name,
+                "--force",
+                "--wait",
+            ];
+            cluster.ctl_ok(&reinit).await?;
+            standby.streams_from(leader.postgres_port).await?;
+            ensure!(std::fs::read(standby.data_dir().join("server.key"))? == b"mine\n");
+            Ok(())
+        });
+    }
+
+    #[test]
     fn the_files_of_a_bootstrap_method_are_on_disk() {
         cluster_test("cut_after_bootstrap_method", async {
             let cluster = with_cold_copy(1).await?;
