@@ -38,6 +38,8 @@ pub enum Part {
     LargeUpgrade,
     /// One `gardenctl restore` of the large database.
     LargeRestore,
+    /// The same, with an archive that takes a second more for each WAL file.
+    LargeSlowRestore,
     /// One `gardenctl switchover-site` of the large database.
     LargeSites,
 }
@@ -47,7 +49,11 @@ impl Part {
     pub fn is_large(self) -> bool {
         matches!(
             self,
-            Self::Large | Self::LargeUpgrade | Self::LargeRestore | Self::LargeSites
+            Self::Large
+                | Self::LargeUpgrade
+                | Self::LargeRestore
+                | Self::LargeSlowRestore
+                | Self::LargeSites
         )
     }
 }
@@ -95,7 +101,10 @@ pub async fn run(builder: Builder, parts: &[Part], rounds: usize, shrink: u64) -
             Part::Maintenance => maintenance::measure(&cluster.await?, rounds, figures).await?,
             Part::Large => large::measure(&cluster.await?, rounds, shrink, figures).await?,
             Part::LargeUpgrade => large::procedures::upgrade(builder, shrink, figures).await?,
-            Part::LargeRestore => large::procedures::restore(builder, shrink, figures).await?,
+            Part::LargeRestore | Part::LargeSlowRestore => {
+                let is_slow = *part == Part::LargeSlowRestore;
+                large::procedures::restore(builder, shrink, is_slow, figures).await?;
+            }
             Part::LargeSites => large::procedures::swap(builder, shrink, figures).await?,
             Part::Costs => costs::measure(&cluster.await?, figures).await?,
             Part::Upgrade => procedures::upgrade(builder, rounds, figures).await?,
@@ -103,6 +112,20 @@ pub async fn run(builder: Builder, parts: &[Part], rounds: usize, shrink: u64) -
             Part::Sites => sites::measure(builder, rounds, figures).await?,
         }
     }
+    Ok(figures)
+}
+
+/// Measures the switchover and the restart of [`Part::Large`] with two versions, in alternating rounds.
+///
+/// # Errors
+/// As [`run`].
+pub async fn alternate(builders: [Builder; 2], rounds: usize, shrink: u64) -> Result<[Figures; 2]> {
+    let mut figures: [Figures; 2] = Default::default();
+    let progress = Progress::default();
+    let [first, second] =
+        builders.map(|builder| start(large::configure(builder, shrink), Part::Large, progress));
+    let clusters = [first.await?, second.await?];
+    large::alternate(&clusters, rounds, shrink, &mut figures).await?;
     Ok(figures)
 }
 

@@ -44,6 +44,10 @@ struct Args {
     /// Measure commit latency instead: with asynchronous, synchronous and quorum replication.
     #[arg(long, conflicts_with = "patroni")]
     commits: bool,
+    /// Compare with the `garden-agent` and `gardenctl` in this directory instead: the switchover and the restart of the
+    /// part `large`, in alternating rounds.
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["patroni", "commits", "parts", "ports"])]
+    earlier: Option<PathBuf>,
 }
 
 fn main() -> ExitCode {
@@ -61,7 +65,7 @@ fn run(args: &Args) -> Result<()> {
     if let Some(postgres) = &args.postgres {
         ours = ours.with_postgres(postgres).context("--postgres")?;
     }
-    if args.parts.iter().any(|part| part.is_large()) {
+    if args.earlier.is_some() || args.parts.iter().any(|part| part.is_large()) {
         chaos_tests::disks::enter()?;
     }
     let runtime = chaos_tests::runtime()?;
@@ -77,6 +81,16 @@ fn run(args: &Args) -> Result<()> {
         print_commits(&times);
         return Ok(());
     }
+    if let Some(dir) = &args.earlier {
+        let mut earlier = ours.clone();
+        earlier.agent = std::path::absolute(dir.join("garden-agent")).context("--earlier")?;
+        earlier.ctl = earlier.agent.with_file_name("gardenctl");
+        let builders = [builder(ours), builder(earlier)];
+        let [ours, earlier] =
+            runtime.block_on(bench::alternate(builders, args.rounds, args.shrink))?;
+        print_table(&ours, Some(&earlier), "earlier");
+        return Ok(());
+    }
     let one = |binaries: Binaries, rounds| {
         let mut parts = args.parts.clone();
         // Patroni has no such commands.
@@ -88,6 +102,7 @@ fn run(args: &Args) -> Result<()> {
                     | Part::Restore
                     | Part::LargeUpgrade
                     | Part::LargeRestore
+                    | Part::LargeSlowRestore
                     | Part::LargeSites
             ) || !binaries.is_patroni()
         });
@@ -103,7 +118,7 @@ fn run(args: &Args) -> Result<()> {
         let rounds = args.patroni_rounds.unwrap_or(args.rounds);
         theirs = Some(one(binaries, rounds).context("Patroni")?);
     }
-    print_table(&one(ours, args.rounds)?, theirs.as_ref());
+    print_table(&one(ours, args.rounds)?, theirs.as_ref(), "Patroni");
     Ok(())
 }
 
@@ -125,14 +140,14 @@ fn print_commits(all: &[Times]) {
     );
 }
 
-fn print_table(ours: &Figures, theirs: Option<&Figures>) {
+fn print_table(ours: &Figures, theirs: Option<&Figures>, their_name: &str) {
     let head = [
         "median of",
         "rounds",
         "value",
         "range",
-        "Patroni",
-        "Patroni / ours",
+        their_name,
+        &format!("{their_name} / ours"),
     ];
     let rows = ours.rows.iter().map(|(name, values)| {
         let value = median(values);

@@ -57,12 +57,8 @@ pub(super) async fn measure(
     database.create(cluster.member(settled.leader)?).await?;
     let writer = Writer::through_haproxy(cluster).await?;
     for _ in 0..rounds {
-        for (event, name) in EVENTS {
-            let before = cluster.steady(REST, SETTLE_LIMIT).await?;
-            let load = database.make_busy(cluster.member(before.leader)?).await?;
-            let from = Instant::now();
-            happen(&database, &writer, &before, event).await?;
-            note(figures, name, &writer, &load, from).await?;
+        for event in EVENTS {
+            once(&database, &writer, event, figures).await?;
         }
     }
     writer.stop().await;
@@ -70,6 +66,51 @@ pub(super) async fn measure(
         true => Ok(()),
         false => by_hand::measure(&database, rounds, figures).await,
     }
+}
+
+/// Measures the planned stops on two clusters that take turns, so that a change of the machine's speed affects both.
+pub(super) async fn alternate(
+    clusters: &[Cluster; 2],
+    rounds: usize,
+    shrink: u64,
+    figures: &mut [Figures; 2],
+) -> Result<()> {
+    for cluster in clusters {
+        let settled = cluster.settle(SETTLE_LIMIT).await?;
+        let leader = cluster.member(settled.leader)?;
+        Database { cluster, shrink }.create(leader).await?;
+    }
+    let planned = |(event, _): &(Event, &str)| matches!(event, Event::Switchover | Event::Restart);
+    for _ in 0..rounds {
+        for (event, name) in EVENTS.into_iter().filter(planned) {
+            for (cluster, figures) in clusters.iter().zip(&mut *figures) {
+                let writer = Writer::through_haproxy(cluster).await?;
+                once(
+                    &Database { cluster, shrink },
+                    &writer,
+                    (event, name),
+                    figures,
+                )
+                .await?;
+                writer.stop().await;
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn once(
+    database: &Database<'_>,
+    writer: &Writer,
+    (event, name): (Event, &str),
+    figures: &mut Figures,
+) -> Result<()> {
+    let cluster = database.cluster;
+    let before = cluster.steady(REST, SETTLE_LIMIT).await?;
+    let load = database.make_busy(cluster.member(before.leader)?).await?;
+    let from = Instant::now();
+    happen(database, writer, &before, event).await?;
+    note(figures, name, writer, &load, from).await
 }
 
 async fn happen(

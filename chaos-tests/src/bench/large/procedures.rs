@@ -7,7 +7,8 @@ use crate::pgbench::Pgbench;
 use crate::procedures::{self, Layout, UPGRADE, spawn_ctl, whole};
 use crate::sites::Sites;
 use crate::{Builder, Cluster, Member};
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -41,24 +42,40 @@ pub(in crate::bench) async fn upgrade(
 pub(in crate::bench) async fn restore(
     builder: Builder,
     shrink: u64,
+    has_slow_archive: bool,
     figures: &mut Figures,
 ) -> Result<()> {
     let cluster = &procedures::restorable(builder).await?;
     let (database, leader) = (Database { cluster, shrink }, whole(cluster).await?);
     database.create(leader).await?;
+    let mut what = "large restore";
+    if has_slow_archive {
+        what = "large restore, slow archive";
+        slow_down_archive(cluster, leader, shrink).await?;
+    }
     let (_bouncer, clients) = clients(cluster).await?;
     let time = leader.sql("SELECT now()").await?;
     let _load = database.make_busy(leader).await?;
     let args = ["restore", "--to", &time, "--force"];
-    observe(
-        cluster,
-        &clients,
-        "large restore",
-        figures,
-        command(cluster, &args),
-    )
-    .await
-    .map(drop)
+    observe(cluster, &clients, what, figures, command(cluster, &args))
+        .await
+        .map(drop)
+}
+
+/// Delays each WAL file by a second at full size, once the WAL of the initial data is archived.
+async fn slow_down_archive(cluster: &Cluster, leader: &Member, shrink: u64) -> Result<()> {
+    let waiting = "SELECT count(*) FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready'";
+    leader.sql_until(waiting, "0").await?;
+    for member in cluster.members() {
+        let file: Value = serde_norway::from_str(&std::fs::read_to_string(&member.config)?)?;
+        let command = file
+            .pointer("/postgresql/parameters/archive_command")
+            .and_then(Value::as_str);
+        let slow = format!("sleep {shrink}; {}", command.context("no archive_command")?);
+        let change = json!({"postgresql": {"parameters": {"archive_command": slow}}});
+        member.reconfigure(&change).await?;
+    }
+    Ok(())
 }
 
 pub(in crate::bench) async fn swap(
