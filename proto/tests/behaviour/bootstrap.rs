@@ -213,3 +213,16 @@ fn a_new_cluster_is_not_published_beside_a_member_with_data() {
     });
     assert_eq!(marked.job().1, Some(Job::SetAside { system: None }));
 }
+
+#[test]
+fn a_member_that_was_cloning_creates_no_second_cluster_in_an_emptied_etcd() {
+    let cloning = scene("node2", json!({}), json!({})).down().with(|scene| {
+        scene.s.can_bootstrap = true;
+        scene.o.postgres.data_dir = DataDir::Empty;
+        scene.o.postgres.control = None;
+    });
+    let mut emptied = cloning.clone().with(|scene| scene.keys.clear());
+    assert_eq!(emptied.job().0, "bootstrap-race", "it has seen no leader");
+    emptied.m = cloning.decide().1;
+    assert_eq!(emptied.job().0, "wait-bootstrap");
+}

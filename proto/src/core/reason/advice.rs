@@ -38,8 +38,8 @@ pub const ABOUT_RULES: &[(&str, &str)] = &[
     ),
     (
         "wait-bootstrap",
-        "If this persists, check the other members: only a member with a section `bootstrap`, and without the tag nofailover, \
-         creates a cluster",
+        "If this persists, start a member that has the data. To create a new cluster, give a member without the tag nofailover \
+         the section `bootstrap`, in its file or in PATRONI_CONFIGURATION, and restart its agent",
     ),
     (
         "wait-leader",

@@ -54,6 +54,10 @@ pub fn decide(cx: &mut Context) -> Reason {
     if cx.seen.postgres.process != Process::Gone {
         return Reason::Orphans;
     }
+    // Without data, nothing else shows that the cluster exists if etcd is then emptied. See `lives`.
+    if let (Lock::Other(leader), Some(view)) = (cx.lock.clone(), cx.view()) {
+        cx.memory.another_leads(cx.seen.now, view, &leader);
+    }
     match cx.lock.clone() {
         Lock::Mine(_) if !cx.memory.bootstrap.is_making() => {
             release::begin(cx, None, Reason::ReleasedForData)
