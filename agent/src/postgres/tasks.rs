@@ -140,12 +140,9 @@ pub(super) async fn lineage(shared: Arc<Shared>, leader: MemberName, from: Upstr
             if same_number::needs_rewrite(&shared.ctx, &shared.upstream()) {
                 shared.unread();
             }
-            // As a failure, the next attempt comes after a pause.
-            done(
-                compared.map(drop).map_err(|err| {
-                    format!("could not compare the last checkpoint: {}", chain(&err))
-                }),
-            )
+            own_checkpoint::pause_after_failure(compared).await;
+            // The HA rules take a failure for a server that does not respond.
+            TaskResult::Done
         }
         Err(err) if err.is_refusal() => TaskResult::Refused(chain(&err)),
         Err(err) => TaskResult::Failed(chain(&err)),

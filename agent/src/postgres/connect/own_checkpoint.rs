@@ -4,11 +4,17 @@
 use super::lineage::{self, LineageError};
 use super::{Role, first_record, walsender};
 use crate::postgres::connect;
-use crate::postgres::context::PgContext;
+use crate::postgres::context::{PgContext, chain};
 use crate::postgres::pgdata::controldata;
 use proto::core::seen::{Lineage, OwnCheckpoint, Upstream};
 use proto::wal::Lsn;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 use tokio_postgres::error::SqlState;
+
+/// The pause after a failure, and how often it is doubled. It also delays the comparison with a new leader.
+const FIRST_PAUSE: Duration = Duration::from_millis(250);
+const DOUBLINGS: u32 = 2;
 
 /// Looks for the checkpoint in the WAL of `upstream`.
 ///
@@ -28,6 +34,20 @@ pub(crate) async fn compare(
         Err(err) if err.is_refusal() => Ok(OwnCheckpoint::NotCompared),
         other => other,
     }
+}
+
+/// Logs the first of a series of failures, and delays the next attempt.
+pub(crate) async fn pause_after_failure(compared: Result<OwnCheckpoint, LineageError>) {
+    static FAILURES: AtomicU32 = AtomicU32::new(0);
+    let Err(err) = compared else {
+        return FAILURES.store(0, Ordering::Relaxed);
+    };
+    let earlier = FAILURES.fetch_add(1, Ordering::Relaxed);
+    if earlier == 0 {
+        let why = chain(&err);
+        tracing::warn!("could not look for the last checkpoint in the leader's WAL: {why}");
+    }
+    tokio::time::sleep(FIRST_PAUSE * (1 << earlier.min(DOUBLINGS))).await;
 }
 
 async fn look_up(

@@ -7,8 +7,8 @@ use super::super::world::{Ev, ToAgent, World};
 use super::{Agent, Asking, api_url, conn_url, index_of};
 use proto::core::judge::status;
 use proto::core::seen::{
-    FailsafeCaller, Host, Lineage, OwnCheckpoint, PeerAnswer, PeerStatus, RESPONSE_LIMIT,
-    StoredGrant, Task, TaskResult, Upstream,
+    FailsafeCaller, Host, Lineage, PeerAnswer, PeerStatus, RESPONSE_LIMIT, StoredGrant, Task,
+    TaskResult, Upstream,
 };
 use proto::fence::Moment;
 use proto::ids::{MemberName, SystemId};
@@ -369,12 +369,8 @@ impl World {
     pub fn lineage_came(&mut self, n: usize, lineage: Result<Box<Lineage>, TaskResult>) {
         let result = match lineage {
             Ok(lineage) => {
-                let result = match lineage.own_checkpoint {
-                    OwnCheckpoint::Unknown => TaskResult::Failed("no comparison".into()),
-                    _ => TaskResult::Done,
-                };
                 self.agent(n).o.lineage = Some(*lineage);
-                result
+                TaskResult::Done
             }
             Err(result) => result,
         };
