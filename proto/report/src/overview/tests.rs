@@ -342,6 +342,25 @@ fn the_forecast_advises_no_other_failover_than_the_way_out() {
 }
 
 #[test]
+fn in_pause_a_restart_is_advised_only_for_the_last_leaders_data() {
+    let is_advised = |role: &str, timeline: u32| {
+        let record = json!({"v": 1, "epoch": 1, "owner": "a", "session": "s", "seq": 7, "state": "released",
+            "l_ms": 2500, "w_ms": 2900, "members": ["a", "b", "c"]});
+        let mut facts = cluster(
+            &json!({"leader": null, "config": {"pause": true}, "record": record,
+            "history": [[1, 100, "no recovery target specified"]],
+            "members/a": {"state": "stopped", "role": role}, "members/b": {"timeline": timeline}}),
+        );
+        let report = MemberReport::parse(&json!({"rule": "paused-down"}));
+        facts.reports.insert("a".into(), Ok(report));
+        WayOut::stopped_in_pause(&facts).is_some()
+    };
+    assert!(is_advised("primary", 2));
+    assert!(!is_advised("uninitialized", 2));
+    assert!(!is_advised("primary", 3), "etcd was restored");
+}
+
+#[test]
 fn a_leader_that_has_returned_empty_is_not_called_lost() {
     let empty = json!({"state": "stopped", "role": "uninitialized", "xlog_location": null});
     let behind = json!({"receive_lsn": 1, "replay_lsn": 1});

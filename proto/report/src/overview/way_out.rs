@@ -8,6 +8,7 @@ use proto::core::judge::{confirmed, election, failsafe, tenure};
 use proto::core::reason::{Cause, Reason};
 use proto::dcs::{MemberRecord, PgState, RecordState, Trouble};
 use proto::ids::MemberName;
+use proto::wal::Timeline;
 
 /// What an operator can do.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -123,7 +124,18 @@ impl WayOut {
             && !facts
                 .members()
                 .any(|(_, other)| other.is_primary() && other.is_running());
-        (is_stopped && is_last && works(record)).then_some(name)
+        // A restored etcd names an earlier leader.
+        let timeline = facts.view.highest_timeline().unwrap_or(Timeline::FIRST);
+        let is_outdated = facts
+            .members()
+            .any(|(_, other)| other.timeline > Some(timeline))
+            || facts
+                .reports
+                .values()
+                .flatten()
+                .any(|report| report.has_cause(Cause::NotLastPrimary));
+        let has_data = works(record) && !facts.lacks_data(name.as_str());
+        (is_stopped && is_last && has_data && !is_outdated).then_some(name)
     }
 
     /// The advice, without a final full stop.
@@ -176,7 +188,7 @@ impl WayOut {
                 "start or repair a member that has the data, because none can be promoted now. If all are lost, restore a backup",
             ),
             Self::BeginAgain => format!(
-                "mount the disks with the data, or restore a backup. To begin again with an empty database, run `gardenctl remove {scope}`"
+                "mount the disks with the data, or restore a backup. To begin again with an empty database, run `gardenctl remove {scope}` and restart the agents"
             ),
             Self::RepairEtcd => String::from(
                 "repair etcd, as `gardenctl doctor` shows. If it still has its data, the members then elect a leader, and no synchronous commit is lost",
