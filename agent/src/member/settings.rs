@@ -111,6 +111,11 @@ fn need_restart(started: &AgentConfig, new: &AgentConfig) -> Vec<&'static str> {
         .collect()
 }
 
+/// The section `bootstrap.dcs`.
+fn initial_settings(local: &LocalConfig) -> Option<&Value> {
+    local.doc().get("bootstrap")?.get("dcs")
+}
+
 impl Member {
     /// Applies `/config` from etcd if it has changed. A setting that cannot be used keeps its last good value, and the
     /// others take effect (S12).
@@ -192,6 +197,14 @@ impl Member {
         let pending = need_restart(&self.started_with, &meaning.config).join(", ");
         if !pending.is_empty() {
             tracing::warn!("these changes take effect only when the agent is restarted: {pending}");
+        }
+        let view = self.observation.dcs.view.as_ref();
+        let is_initialized = view.is_some_and(|view| view.config.document().is_some());
+        if is_initialized && initial_settings(&local) != initial_settings(&self.local) {
+            tracing::warn!(
+                "the change of bootstrap.dcs has no effect, because that section is read only when the cluster is \
+                 created. Use `gardenctl edit-config`"
+            );
         }
         self.local = local;
         self.apply(meaning, true);

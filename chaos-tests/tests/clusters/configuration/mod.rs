@@ -40,6 +40,20 @@ fn an_invalid_configuration_file_is_reported_until_it_is_corrected() {
     });
 }
 
+#[test]
+fn a_reload_says_that_bootstrap_dcs_is_read_only_once() {
+    cluster_test("changed_bootstrap", async {
+        let builder = Builder::from_environment()?.quick().etcds(1).members(1);
+        let cluster = builder.start().await?;
+        cluster.settle(BOOTSTRAP_LIMIT).await?;
+        let member = cluster.member(0)?;
+        let change =
+            json!({"bootstrap": {"dcs": {"postgresql": {"parameters": {"max_connections": 300}}}}});
+        member.reconfigure(&change).await?;
+        member.logs("bootstrap.dcs has no effect").await.map(drop)
+    });
+}
+
 /// Configuration management may start the agent with an empty `PATH`, and reload it at once. Here the signal comes while
 /// the agent asks PostgreSQL for its version, which is one of the first things that it does.
 #[test]
