@@ -48,7 +48,7 @@ pub struct Dsn {
     /// List all members, so that libpq finds one with the role, also after a failover
     #[arg(long, conflicts_with = "member")]
     pub all_hosts: bool,
-    /// List all members in this driver's format, with timeouts that end connections to a lost member
+    /// List all members in this driver's format, with timeouts that end connections to a lost member, or say that it needs HAProxy
     #[arg(long, value_enum, conflicts_with = "member")]
     pub driver: Option<Driver>,
 }

@@ -110,7 +110,7 @@ impl HostList {
             "{keywords} tcp_user_timeout={silence}000 keepalives_idle=2 keepalives_interval=1"
         );
         let cost = format!(
-            "also ends a large write that waits {silence} s for a lock, so use HAProxy for bulk loads"
+            "also ends a large write that waits {silence} s for a lock, and requests hang if the leader is frozen, so use HAProxy for pools and bulk loads"
         );
         Ok(match driver {
             Driver::Libpq => (libpq, format!("tcp_user_timeout {cost}")),
