@@ -65,6 +65,25 @@ fn a_postmaster_that_has_published_a_position_is_not_deposed_by_a_standby() {
     assert!(after(7, 8), "not published yet");
 }
 
+#[test]
+fn a_leader_that_cannot_read_its_history_still_confirms_its_later_commits() {
+    let flushed = |leader: Fixture, lsn: u64| {
+        leader.with(|scene| {
+            let Sql::Sample(sample) = &mut scene.o.postgres.sql else {
+                panic!("no sample");
+            };
+            (sample.timeline, sample.flush_lsn) = (Some(Timeline(2)), Lsn(lsn));
+            scene.o.postgres.history_unknown = true;
+        })
+    };
+    let leader = scene("node1", json!({"synchronous_mode": true}), json!({}));
+    let mut leader = flushed(leader.key("sync", Some(r#"{"leader":"node1"}"#)), 200);
+    leader.m = leader.decide().1;
+    assert_eq!(leader.m.own_wal.confirmed(), None);
+    let confirmed = flushed(leader, 208).decide().1.own_wal.confirmed();
+    assert_eq!(confirmed.map(|point| point.lsn), Some(Lsn(208)));
+}
+
 const LACKING: OwnCheckpoint = OwnCheckpoint::Lacking(Lsn(64));
 
 /// node2 is on the timeline of node1, and has looked for its last checkpoint there.

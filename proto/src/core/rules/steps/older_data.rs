@@ -196,6 +196,8 @@ fn confirmed_now(cx: &Context, sample: &SqlSample) -> Option<Lsn> {
         Some((history, _)) if Some(history.timeline) == sample.timeline => {
             history.switches.last()?.switch
         }
+        // Without a published position, nothing would show that a disk has gone back in time.
+        _ if cx.seen.postgres.history_unknown => cx.memory.own_wal.first_flushed()?.lsn,
         _ => return None,
     };
     (lsn > begins).then_some(lsn)

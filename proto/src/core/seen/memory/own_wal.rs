@@ -17,6 +17,8 @@ pub struct OwnWal {
     first_confirmed: Option<FirstConfirmed>,
     #[serde(skip_serializing_if = "Option::is_none")]
     stopped_at: Option<Lsn>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    first_flushed: Option<WalPoint>,
 }
 
 /// The first new position that standbys have confirmed to the running postmaster.
@@ -42,6 +44,11 @@ impl OwnWal {
     /// The highest position that the primary has flushed.
     pub fn flushed(&self) -> Option<WalPoint> {
         self.flushed
+    }
+
+    /// The first position that the primary was seen to flush on its timeline. Safe bound: the timeline begins no later.
+    pub fn first_flushed(&self) -> Option<WalPoint> {
+        self.first_flushed
     }
 
     /// The highest position that its synchronous standbys have confirmed.
@@ -84,6 +91,9 @@ impl OwnWal {
     /// Notes a position that the primary has flushed.
     pub fn note_flushed(&mut self, point: WalPoint) {
         advance(&mut self.flushed, point);
+        let is_same =
+            |first: &WalPoint| first.system == point.system && first.timeline == point.timeline;
+        self.first_flushed = self.first_flushed.filter(is_same).or(Some(point));
     }
 
     /// Notes a position that the synchronous standbys have confirmed.
