@@ -157,7 +157,11 @@ pub fn highest_timeline(cx: &Context, mine: Timeline) -> Timeline {
     let remembered = cx.remembered().and_then(|known| known.timeline);
     let lost =
         remembered.filter(|_| remembered > cx.view().and_then(ClusterView::highest_timeline));
-    let all = [Some(mine), files, lost].into_iter();
+    // Neither reverted data nor etcd may show a timeline that this server has just led.
+    let system = cx.seen.postgres.control.as_ref().map(|c| c.system_id);
+    let flushed = cx.memory.own_wal.flushed();
+    let led = flushed.filter(|point| Some(point.system) == system);
+    let all = [Some(mine), files, lost, led.map(|point| point.timeline)].into_iter();
     all.chain(keys.map(|m| m.record.timeline))
         .chain(peers::numbers_in_use(cx).map(|(_, timeline)| timeline))
         .flatten()

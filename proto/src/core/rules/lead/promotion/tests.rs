@@ -33,6 +33,23 @@ fn stuck() -> Fixture {
     scene
 }
 
+#[test]
+fn reverted_data_does_not_get_the_timeline_again_that_it_has_led() {
+    let mut scene = candidate(json!({"ttl": 30}));
+    let reserves = |scene: &Fixture| {
+        let mut tasks = scene.decide().0.actions.into_iter().map(|a| a.task());
+        tasks.any(|task| task == Some(Task::History))
+    };
+    assert!(!reserves(&scene), "timeline 2 is reserved for it");
+    let control = scene.seen.postgres.control.as_ref();
+    scene.memory.own_wal.note_flushed(crate::dcs::WalPoint {
+        system: control.expect("a control file").system_id,
+        timeline: Timeline(2),
+        lsn: Lsn(200),
+    });
+    assert!(reserves(&scene));
+}
+
 fn promoting(mut scene: Fixture) -> Fixture {
     scene.seen.job = Some(RunningJob {
         id: JobId(3),
