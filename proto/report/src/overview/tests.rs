@@ -342,6 +342,21 @@ fn the_forecast_advises_no_other_failover_than_the_way_out() {
 }
 
 #[test]
+fn no_failover_is_advised_that_a_voter_without_etcd_would_block() {
+    let way_out = |position: u64| {
+        let mut facts = cluster(
+            &json!({"leader": null, "members/a": null, "config": {"synchronous_mode": "quorum"},
+            "sync": {"leader": "a", "sync_standby": "b,c", "quorum": 1}, "members/c": {"receive_lsn": position, "replay_lsn": position}}),
+        );
+        let report = MemberReport::parse(&json!({"rule": "following-blind"}));
+        facts.reports.insert("c".into(), Ok(report));
+        WayOut::of(&facts).expect("no leader")
+    };
+    assert_eq!(way_out(9_000_001), WayOut::Reconnect("c".into()));
+    assert!(matches!(way_out(8), WayOut::Failover { .. }));
+}
+
+#[test]
 fn in_pause_a_restart_is_advised_only_for_the_last_leaders_data() {
     let is_advised = |role: &str, timeline: u32| {
         let record = json!({"v": 1, "epoch": 1, "owner": "a", "session": "s", "seq": 7, "state": "released",
@@ -353,7 +368,7 @@ fn in_pause_a_restart_is_advised_only_for_the_last_leaders_data() {
         );
         let report = MemberReport::parse(&json!({"rule": "paused-down"}));
         facts.reports.insert("a".into(), Ok(report));
-        WayOut::stopped_in_pause(&facts).is_some()
+        verdict::failover_line(&facts).contains("gardenctl restart demo a")
     };
     assert!(is_advised("primary", 2));
     assert!(!is_advised("uninitialized", 2));

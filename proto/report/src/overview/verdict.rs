@@ -135,10 +135,16 @@ fn remedy(facts: &Facts, blocker: Blocker) -> String {
         }
         Blocker::EtcdFull => String::from("`gardenctl doctor` shows how to free space"),
         Blocker::RecordUnreadable => String::from("Correct or delete the key"),
-        Blocker::Paused if facts.leader().is_none() => format!(
-            "Make sure that PostgreSQL of the last leader is down, then run `gardenctl resume {} --old-primary-is-down` to end the pause",
-            facts.scope
-        ),
+        Blocker::Paused if facts.leader().is_none() => match WayOut::stopped_in_pause(facts) {
+            Some(name) => format!(
+                "Run `gardenctl restart {0} {name}` first, because {name} has led last. Then `gardenctl resume {0}` ends the pause",
+                facts.scope
+            ),
+            None => format!(
+                "Make sure that PostgreSQL of the last leader is down, then run `gardenctl resume {} --old-primary-is-down` to end the pause",
+                facts.scope
+            ),
+        },
         Blocker::Paused => format!("`gardenctl resume {}` ends the pause", facts.scope),
         Blocker::Forgotten => {
             let best = most_advanced(facts, forecast::candidates(facts));

@@ -26,6 +26,8 @@ pub enum WayOut {
     RemoveTag(MemberName),
     /// The only members that could lead cannot log in to their PostgreSQL; this one has the most WAL.
     RepairLogin(MemberName),
+    /// This standby cannot reach etcd, and a failover would be passed on to it because it has more WAL.
+    Reconnect(MemberName),
     /// No PostgreSQL runs, and none is started in pause.
     Resume,
     /// No member that could be promoted runs.
@@ -73,6 +75,9 @@ impl WayOut {
                 facts.view.sync.lists(name),
             )
         });
+        if let Some(name) = best.and_then(|(_, record)| blocks_without_etcd(facts, record)) {
+            return Some(Self::Reconnect(name.clone()));
+        }
         Some(match best {
             None if facts.config.pause && facts.members().any(|(_, record)| works(record)) => {
                 Self::Resume
@@ -180,6 +185,10 @@ impl WayOut {
                 "give the agent of {name} the password that its database has, in postgresql.authentication.superuser.password or \
                  PATRONI_SUPERUSER_PASSWORD, and restart that agent. Its log shows why the login is rejected. No synchronous commit is lost"
             ),
+            Self::Reconnect(name) => format!(
+                "repair the connection from {name} to etcd, because it has the most WAL. If that is impossible, stop its agent and \
+                 run `gardenctl explain {scope}` again"
+            ),
             Self::Resume => format!(
                 "{check}run `gardenctl resume {scope} \
                  --old-primary-is-down`, so that the agents start PostgreSQL and elect a leader. No synchronous commit is lost"
@@ -198,6 +207,25 @@ impl WayOut {
             ),
         }
     }
+}
+
+/// A voter that cannot reach etcd, and has at least the WAL of the best candidate. Its key stays if only etcd's responses
+/// are lost.
+fn blocks_without_etcd<'a>(facts: &'a Facts, best: &MemberRecord) -> Option<&'a MemberName> {
+    let blocks = |(name, record): &(&MemberName, &MemberRecord)| {
+        let report = facts
+            .reports
+            .get(*name)
+            .and_then(|report| report.as_ref().ok());
+        let rule = report.and_then(|report| report.rule.as_deref());
+        rule == Some(Reason::FollowingBlind.rule())
+            && facts.view.sync.lists(name)
+            && facts.heard.may_lead(name, record)
+            && (record.position() > best.position() || std::ptr::eq(*record, best))
+    };
+    let is_weighed = election::sync_active(&facts.view, &facts.config);
+    let (name, _) = running(facts).find(blocks).filter(|_| is_weighed)?;
+    Some(name)
 }
 
 /// The standbys that report a WAL position. That includes one that accepts no connection before its promotion.

@@ -8,6 +8,8 @@ use crate::faults::{Fault, Kind};
 use crate::network::{ETCD, Plane};
 use crate::world::World;
 use garden_report::overview::{Facts, WayOut};
+use garden_report::rest::MemberReport;
+use proto::core::Reason;
 use proto::dcs::{ClusterView, FailoverRecord};
 
 /// Faults that leave a cluster to its operator. With the others it is not defined whether a member can be promoted.
@@ -101,7 +103,20 @@ impl World {
             ..Facts::default()
         };
         for n in (0..self.nodes.len()).filter(|n| self.answers_rest(*n)) {
-            facts.heard.note(&self.names[n], &self.status_of(n));
+            let (name, status) = (&self.names[n], self.status_of(n));
+            facts.heard.note(name, &status);
+            // `gardenctl` asks the agents, so it has later facts than the key of a member that has lost etcd.
+            let entry = facts.view.members.get_mut(name);
+            if let Some(entry) = entry.filter(|_| !status.reaches_etcd && !status.agent_only) {
+                entry.record.receive_lsn = Some(status.position);
+                entry.record.xlog_location = Some(status.position);
+                let rule = Some(Reason::FollowingBlind.rule().to_owned());
+                let report = MemberReport {
+                    rule,
+                    ..MemberReport::default()
+                };
+                facts.reports.insert(name.clone(), Ok(report));
+            }
         }
         WayOut::of(&facts).filter(|_| self.primary().is_none())
     }

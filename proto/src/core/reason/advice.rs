@@ -79,7 +79,7 @@ pub const ABOUT_RULES: &[(&str, &str)] = &[
     ),
     (
         "paused-down",
-        "Run `gardenctl restart {scope} {member}` or `gardenctl resume {scope}`, and the agent starts it",
+        "Run `gardenctl restart {scope} {member}`. If this member has led, do that before `gardenctl resume {scope}`, or a standby may take over without its last asynchronous commits",
     ),
     (
         "promotion-stuck",
@@ -108,7 +108,7 @@ pub const ABOUT_RULES: &[(&str, &str)] = &[
     ),
     (
         "paused-free",
-        "Make sure that PostgreSQL of the last leader is down. Then run `gardenctl resume {scope} --old-primary-is-down`, and a member takes over",
+        "Start the last leader's agent, and its PostgreSQL with `gardenctl restart`. If it is lost, make sure that its PostgreSQL is down. Then run `gardenctl resume {scope} --old-primary-is-down`, and a member takes over",
     ),
     (
         "race-unattended",
