@@ -67,7 +67,10 @@ pub(super) async fn of_member(shared: &Shared, published: &Published) -> MemberR
         newer_postgres,
         slots: slots(published),
         standby_flush_lsn: live::standby_flush_lsn(published),
-        target_timeline: sample(published).and_then(|sample| sample.target_timeline),
+        // A primary keeps the setting from before its promotion, without effect.
+        target_timeline: sample(published)
+            .filter(|sample| sample.in_recovery)
+            .and_then(|sample| sample.target_timeline),
         trouble: published.trouble,
         commits_wait_seconds: published.unconfirmed.seconds(&published.postgres),
         commits_without_standby: published.commits_alone().then_some(true),

@@ -1,6 +1,7 @@
 //! The REST API over a real socket: paths, formats of the answers, and access control.
 
 use garden_config::secret::Secret;
+use proto::core::seen::Sql;
 use support::clock::without_timers;
 use support::rest::{Server, config, exchange, leader, replica};
 use tokio::net::TcpStream;
@@ -166,6 +167,23 @@ async fn a_leader_whose_lock_has_expired_is_not_reported_as_the_leader() {
         503,
         "only the time says that the lock has expired"
     );
+}
+
+#[tokio::test]
+async fn only_a_standby_reports_a_target_timeline() {
+    let server = Server::start(config(|_| ()), RECORDS, leader).await;
+    for in_recovery in [true, false] {
+        server.publish(|p| {
+            let Sql::Sample(sample) = &mut std::sync::Arc::make_mut(&mut p.postgres).sql else {
+                panic!("no sample");
+            };
+            sample.in_recovery = in_recovery;
+            sample.target_timeline = Some(proto::wal::Timeline(7));
+        });
+        let stream = TcpStream::connect(server.address).await.expect("connects");
+        let reply = exchange(stream, "GET /garden HTTP/1.0\r\n\r\n").await;
+        assert_eq!(reply.body.contains("target_timeline"), in_recovery);
+    }
 }
 
 #[tokio::test]
