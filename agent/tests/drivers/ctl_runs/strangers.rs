@@ -24,7 +24,7 @@ async fn no_command_changes_a_server_that_is_not_the_member() {
         status("shop", "gd-c"),
         String::from("It works!"),
         // A test cluster has the same names.
-        status("demo", "gd-c").replacen('{', r#"{"database_system_identifier":"7","#, 1),
+        status("demo", "gd-c").replacen('{', r#"{"database_system_identifier":"7","scheduled_restart":{"schedule":"2030-01-01T00:00:00+00:00"},"#, 1),
     ];
     for other in &others {
         stage.agents.answer("gd-c", "GET /patroni", 200, other);
