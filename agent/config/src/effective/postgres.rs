@@ -292,7 +292,8 @@ pub(super) fn superuser_of(section: &Section<'_>) -> Result<Credentials, ConfigE
 /// Reads the credentials of one user. Unknown keys are ignored.
 pub(super) fn credentials(section: &Section<'_>) -> Result<Credentials, ConfigError> {
     let mut options = BTreeMap::new();
-    for key in ACCOUNT.iter().skip(2).map(|key| key.path) {
+    let keys = ACCOUNT.iter().map(|key| key.path);
+    for key in keys.filter(|key| !matches!(*key, "username" | "password" | "password_file")) {
         if let Some(text) = section.text(key)? {
             let text = match (key, text.as_str()) {
                 ("sslrootcert", "system") => text,

@@ -129,9 +129,20 @@ pub(super) fn layer(captured: &Captured) -> (Map<String, Value>, Vec<String>) {
     (doc, notes)
 }
 
+/// The dotted key that a variable sets.
+pub(crate) fn key_of(name: &str) -> Option<String> {
+    let described = keys::by_variable(name).map(|key| key.path.clone());
+    described.or_else(|| Some(target(name)?.path.join(".")))
+}
+
 /// The variable that set a key, for messages.
 pub(super) fn variable_of(names: &[String], path: &[&str]) -> Option<String> {
-    let matches = |name: &String| target(name).is_some_and(|t| t.path == path);
+    let matches = |name: &String| {
+        let plain = name
+            .strip_suffix("_FILE")
+            .filter(|plain| plain.ends_with("_PASSWORD"));
+        target(plain.unwrap_or(name)).is_some_and(|t| t.path == path)
+    };
     names.iter().find(|name| matches(name)).cloned()
 }
 
@@ -247,7 +258,7 @@ fn target(name: &str) -> Option<Target> {
     let lower = rest.to_lowercase();
     let (section, key) = lower.split_once('_')?;
     let kind = match (section, key) {
-        ("etcd", "username" | "password") => Kind::Text,
+        ("etcd", "username" | "password" | "password_file") => Kind::Text,
         ("citus", "group") => Kind::Integer,
         _ => generic(key)?,
     };

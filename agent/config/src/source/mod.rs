@@ -1,5 +1,7 @@
 //! Selects the configuration source and reads it.
 
+mod password_files;
+
 use super::env::{self, Captured};
 use super::error::ConfigError;
 use super::local::LocalConfig;
@@ -85,7 +87,7 @@ impl Loader {
 
     /// Reads the source. Fails if it is unreadable or not valid YAML, or if there is no configuration at all.
     pub fn load(&self) -> Result<LocalConfig, ConfigError> {
-        let local = self.load_any()?;
+        let local = self.merge_layers(false)?;
         match &self.absent {
             _ if !local.doc().is_empty() => local.amended(),
             Some(path) => Err(match fs::metadata(path) {
@@ -102,15 +104,31 @@ impl Loader {
         }
     }
 
-    /// [`Loader::load`], but an empty configuration is fine, and nothing beside the data directory is read.
+    /// [`Loader::load`], but an empty configuration is fine, and nothing beside the data directory is read. An unusable
+    /// file with a password for PostgreSQL or PgBouncer is only a warning.
     pub fn load_any(&self) -> Result<LocalConfig, ConfigError> {
+        self.merge_layers(true)
+    }
+
+    fn merge_layers(&self, is_lenient: bool) -> Result<LocalConfig, ConfigError> {
         let mut layers = self.layers()?;
-        let mut notes = Vec::new();
+        let mut passwords = password_files::Reader {
+            base: &self.base,
+            is_lenient,
+            notes: Vec::new(),
+        };
+        for layer in &mut layers {
+            passwords.in_document(&layer.name, &mut layer.doc)?;
+        }
         let text_is_empty =
             self.source == Source::Text && layers.iter().all(|layer| layer.doc.is_empty());
-        if self.source != Source::Text || text_is_empty {
-            let (doc, unusable) = env::layer(&self.environment);
-            notes = unusable;
+        let uses_variables = self.source != Source::Text || text_is_empty;
+        let is_used = |name: &str| uses_variables || name.starts_with("GARDEN_");
+        let environment = passwords.in_variables(&self.environment, is_used)?;
+        let mut notes = passwords.notes;
+        if uses_variables {
+            let (doc, unusable) = env::layer(&environment);
+            notes.extend(unusable);
             layers.push(Layer {
                 name: Source::Environment.name(),
                 doc,
@@ -148,7 +166,7 @@ impl Loader {
         };
         let shadowed: Vec<String> = shadowed.iter().map(warning).collect();
         notes.extend(shadowed.iter().cloned());
-        let variables = env::garden_variables(&self.environment);
+        let variables = env::garden_variables(&environment);
         let mut local = LocalConfig::new(doc, variables, origins, notes);
         local.changed_passwords = changed_passwords;
         local.odd_characters = odd_characters;

@@ -179,3 +179,79 @@ fn a_store_on_the_command_line_replaces_the_configured_ones() {
     assert_eq!(unknown, "Unknown dcs scheme: foo");
     assert!(local.use_store("consul://x").is_err());
 }
+
+#[test]
+fn every_password_can_come_from_a_file_that_is_read_on_each_load() {
+    let dir = directory("passwords", &[]);
+    let (config, secret) = (dir.path().join("a.yml"), dir.path().join("secret"));
+    let text = "{restapi: {authentication: LOGIN}, ctl: {authentication: LOGIN}, etcd: LOGIN, etcd3: LOGIN, \
+        garden: {pooler_authentication: LOGIN}, postgresql: {authentication: {superuser: LOGIN, replication: LOGIN, rewind: LOGIN}}}";
+    let login = format!("{{password_file: '{}'}}", secret.display());
+    fs::write(&config, text.replace("LOGIN", &login)).expect("file");
+    for (content, password) in [
+        ("0123", "0123"),
+        (" a: #b \n", " a: #b "),
+        ("\u{feff}c\r\n", "c"),
+    ] {
+        fs::write(&secret, content).expect("file");
+        let loaded = doc(Some(&config), &[]).expect("loads");
+        let login = format!(r#"{{"password":"{password}"}}"#);
+        assert_eq!(loaded.matches(&login).count(), 8, "{loaded}");
+    }
+}
+
+#[test]
+fn a_variable_can_name_the_file_and_overrides_the_configured_password() {
+    let text = "{postgresql: {authentication: {superuser: {password: old}}}, etcd3: {host: h}}";
+    let dir = directory("variable", &[("a.yml", text), ("secret", "new\n")]);
+    let secret = dir.path().join("secret").display().to_string();
+    let variables = env(&[
+        ("PATRONI_SUPERUSER_PASSWORD_FILE", &secret),
+        ("GARDEN_POOLER_AUTHENTICATION_PASSWORD_FILE", &secret),
+    ]);
+    let loader = Loader::new(Some(dir.path()), variables).expect("a source");
+    let local = loader.load().expect("loads");
+    let superuser = &local.doc()["postgresql"]["authentication"]["superuser"];
+    assert_eq!(superuser.to_string(), r#"{"password":"new"}"#);
+    let notes = local.notes().concat();
+    assert!(
+        notes.contains("PATRONI_SUPERUSER_PASSWORD_FILE overrides"),
+        "{notes}"
+    );
+    let pooler = local.pooler_authentication().expect("valid").password;
+    assert_eq!(pooler.expect("set").reveal(), "new");
+}
+
+#[test]
+fn an_unusable_password_file_is_named_and_never_quoted() {
+    let files = [("empty", "\n"), ("two", "hush\nhush\n"), ("good", "hush")];
+    let dir = directory("unusable", &files);
+    for (file, password, cause) in [
+        ("missing", "", "missing cannot be read"),
+        ("empty", "", "empty is empty"),
+        ("two", "", "two is not one line"),
+        (".", "", "is no regular file"),
+        ("good", "hush", "both are set"),
+    ] {
+        let file = dir.path().join(file).display().to_string();
+        let variables = [
+            ("PATRONI_REPLICATION_PASSWORD_FILE", file.as_str()),
+            ("PATRONI_REPLICATION_PASSWORD", password),
+        ];
+        let error = doc(None, &variables).expect_err(cause).line();
+        assert!(
+            error.starts_with("PATRONI_REPLICATION_PASSWORD_FILE"),
+            "{error}"
+        );
+        assert!(error.contains(cause) && !error.contains("hush"), "{error}");
+    }
+}
+
+/// `gardenctl list` must work for a user who may not read the superuser's password.
+#[test]
+fn gardenctl_needs_only_the_password_files_of_etcd_and_rest() {
+    let load = |variable| Loader::new(None, env(&[(variable, "/nonexistent")]))?.load_any();
+    let local = load("PATRONI_SUPERUSER_PASSWORD_FILE").expect("loads");
+    assert!(local.notes().concat().contains("/nonexistent"));
+    assert!(load("PATRONI_RESTAPI_PASSWORD_FILE").is_err());
+}

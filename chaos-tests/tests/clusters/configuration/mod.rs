@@ -41,6 +41,43 @@ fn an_invalid_configuration_file_is_reported_until_it_is_corrected() {
 }
 
 #[test]
+fn a_password_from_a_file_is_changed_by_a_reload_and_outlasts_an_empty_file() {
+    cluster_test("password_file", async {
+        let builder = Builder::from_environment()?.quick().etcds(1).members(2);
+        let cluster = builder.prepare()?;
+        let file = cluster.dir().join("password");
+        std::fs::write(&file, "first\n")?;
+        cluster.start_etcd().await?;
+        for member in cluster.members() {
+            let login = json!({"password": "", "password_file": file});
+            member.edit(&json!({"postgresql": {"authentication": {"replication": login}}}))?;
+            member.start()?;
+        }
+        let settled = cluster.settle(BOOTSTRAP_LIMIT).await?;
+        let (leader, standby) = (
+            cluster.member(settled.leader)?,
+            cluster.member(1 - settled.leader)?,
+        );
+        leader
+            .sql("ALTER ROLE replicator PASSWORD 'second'")
+            .await?;
+        for (content, logged) in [
+            ("second\n", "has changed and was reloaded"),
+            ("", "password is empty"),
+        ] {
+            std::fs::write(&file, content)?;
+            cluster.ctl_ok(&["reload", "garden", "--force"]).await?;
+            standby.logs(logged).await?;
+        }
+        // A clone needs a new login.
+        cluster
+            .ctl_ok(&["reinit", "garden", &standby.name, "--force", "--wait"])
+            .await?;
+        standby.streams_from(leader.postgres_port).await
+    });
+}
+
+#[test]
 fn a_reload_says_that_bootstrap_dcs_is_read_only_once() {
     cluster_test("changed_bootstrap", async {
         let builder = Builder::from_environment()?.quick().etcds(1).members(1);
