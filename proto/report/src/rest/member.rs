@@ -13,9 +13,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
-/// Defines the report from each field's description, name, type, and types in JSON Schema.
+/// Defines the report from each field's description, name, type, types in JSON Schema, and possible values.
 macro_rules! report {
-    ($(#[doc = $about:literal] $name:ident: $type:ty = $($json:literal)|+,)+) => {
+    ($(#[doc = $about:literal] $name:ident: $type:ty = $($json:literal)|+ $(in $values:expr)?,)+) => {
         /// What a member reports about itself. A field is absent if it does not apply, or if the agent is older.
         /// Patroni responds with its status document, which gives only `state` and `role`.
         #[derive(Clone, Debug, Default, PartialEq, Serialize)]
@@ -42,7 +42,12 @@ macro_rules! report {
 
             /// The JSON Schema of the response.
             pub fn schema() -> Value {
-                let properties = Map::from_iter([$(property(stringify!($name), &[$($json),+], $about)),+]);
+                let mut properties = Map::from_iter([$(property(stringify!($name), &[$($json),+], $about)),+]);
+                $($(
+                    if let Some(Value::Object(property)) = properties.get_mut(stringify!($name)) {
+                        property.insert("enum".into(), json!($values));
+                    }
+                )?)+
                 json!({"type": "object", "properties": properties})
             }
         }
@@ -105,7 +110,7 @@ report! {
     /// The timeline that this standby follows instead of the latest one.
     target_timeline: Timeline = "integer",
     /// The worst finding about disks and postmaster: `cannot_write`, `no_sessions`, `disk_full` or `disk_nearly_full`.
-    trouble: Trouble = "string",
+    trouble: Trouble = "string" in [Trouble::CannotWrite, Trouble::NoSessions, Trouble::DiskFull, Trouble::DiskNearlyFull],
     /// For how many seconds commits have waited for standbys.
     commits_wait_seconds: u64 = "integer",
     /// True if synchronous mode is on, and this primary acknowledges commits without a standby.
@@ -227,6 +232,23 @@ impl Slot {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// A generated client has a type with these values.
+    #[test]
+    fn the_schema_lists_every_trouble() {
+        let schema = MemberReport::schema();
+        let listed = schema["properties"]["trouble"]["enum"].as_array();
+        let quoted = |value: &Value| format!("`{}`", value.as_str().expect("a name"));
+        let listed: Vec<String> = listed.expect("a list").iter().map(quoted).collect();
+        // The error names all variants.
+        let error = Trouble::deserialize(json!("?"))
+            .expect_err("unknown")
+            .to_string();
+        assert!(
+            error.ends_with(&format!("one of {}", listed.join(", "))),
+            "{error}"
+        );
+    }
 
     #[test]
     fn an_unknown_value_costs_only_its_own_field() {
