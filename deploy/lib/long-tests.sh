@@ -59,7 +59,12 @@ long_drivers() { cargo nextest run --profile servers --locked --workspace --test
 
 # Also those of --full, since they have more rounds here.
 long_clusters() {
-    long_tests_of 'worlds clusters' 'binary(worlds) | (binary(clusters) - test(/^(random|guarantees|procedures|sites|patroni|pages|emergencies|upgrade)::|::patroni::/))'
+    local others='^(random|guarantees|procedures|sites|patroni|pages|emergencies|upgrade)::|::patroni::'
+    if [ "$(postgres_major "$GARDEN_POSTGRES")" -lt 17 ]; then
+        say "skipped: the tests from_version_17_*, which need --postgres 17 or later"
+        others+='|::from_version_17_'
+    fi
+    long_tests_of 'worlds clusters' "binary(worlds) | (binary(clusters) - test(/$others/))"
 }
 
 long_guarantees() { long_tests_of clusters 'test(/^guarantees::/)'; }

@@ -429,12 +429,6 @@ async fn a_certificate_that_is_renewed_during_the_start_is_used() {
 
 #[tokio::test]
 async fn an_encrypted_key_is_read_with_its_password() {
-    let available = std::process::Command::new("openssl")
-        .arg("version")
-        .output();
-    if !available.is_ok_and(|output| output.status.success()) {
-        return;
-    }
     let folder = Folder::new();
     let (cert, key) = self_signed(&folder, "plain", |_| ());
     let encrypted = folder.0.path().join("encrypted.key");

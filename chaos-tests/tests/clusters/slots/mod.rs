@@ -213,7 +213,8 @@ async fn is_synchronised(cluster: &Cluster, settled: &Settled) -> Result<()> {
 }
 
 #[test]
-fn failover_slots_are_left_to_postgresql() {
+#[ignore = "needs PostgreSQL 17 or later"]
+fn from_version_17_failover_slots_are_left_to_postgresql() {
     cluster_test("failover_slots", async {
         let cluster = Builder::from_environment()?
             .quick()
@@ -231,10 +232,7 @@ fn failover_slots_are_left_to_postgresql() {
         let first = cluster.settle(BOOTSTRAP_LIMIT).await?;
         let leader = cluster.member(first.leader)?;
         let version: u32 = leader.sql("SHOW server_version_num").await?.parse()?;
-        if version < 170_000 {
-            println!("PostgreSQL {version} has no failover slots: nothing to see");
-            return Ok(());
-        }
+        ensure!(version >= 170_000, "this test needs PostgreSQL 17");
         let create = format!(
             "SELECT pg_create_logical_replication_slot('{NATIVE}', 'test_decoding', false, false, true)"
         );

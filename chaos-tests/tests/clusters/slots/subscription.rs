@@ -252,7 +252,8 @@ fn an_undeclared_subscription_finishes_its_copy_and_survives_a_disconnect() {
 /// If its source loses power, the slot synchronization worker waits for ever. The test simulates that by suspending the
 /// worker's backend on the source.
 #[test]
-fn a_hanging_slot_synchronization_worker_is_ended_when_the_source_changes() {
+#[ignore = "needs PostgreSQL 17 or later"]
+fn from_version_17_a_hanging_slot_synchronization_worker_is_ended_when_the_source_changes() {
     cluster_test("slot_sync_worker", async {
         let builder = Builder::from_environment()?.quick().etcds(1);
         let builder = builder.configure(|all| all.synchronous_mode = json!(false));
@@ -263,15 +264,8 @@ fn a_hanging_slot_synchronization_worker_is_ended_when_the_source_changes() {
             .await?;
         let settled = cluster.settle(BOOTSTRAP_LIMIT).await?;
         let leader = cluster.member(settled.leader)?;
-        if leader
-            .sql("SHOW server_version_num")
-            .await?
-            .parse::<u32>()?
-            < 170_000
-        {
-            println!("this PostgreSQL has no such worker");
-            return Ok(());
-        }
+        let version: u32 = leader.sql("SHOW server_version_num").await?.parse()?;
+        ensure!(version >= 170_000, "this test needs PostgreSQL 17");
         cluster.patch(settings("sync_replication_slots")?).await?;
         // A worker logs in with `primary_conninfo`, and so under its member's name.
         let workers = "FROM pg_stat_activity WHERE backend_type = 'client backend' AND application_name LIKE 'node_'";
