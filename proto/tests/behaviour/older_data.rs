@@ -132,6 +132,26 @@ fn a_standby_with_a_checkpoint_of_its_own_disconnects_and_does_not_stand() {
     assert_eq!(forked.key("leader", None).job().0, "race-not-allowed");
 }
 
+/// A quick clone can end before the next sample has read the new control file.
+#[test]
+fn a_comparison_from_before_a_reinitialization_does_not_count() {
+    let reinitialized = compared(LACKING).with(|scene| {
+        scene.o.lineage.as_mut().expect("given").at = NOW - Duration::from_secs(1);
+        scene.o.finished = Some(Finished {
+            id: JobId(1),
+            job: Job::Reinitialize {
+                source: follows("node1"),
+                follow: follows("node1"),
+                basebackup_only: false,
+                request: None,
+            },
+            at: NOW,
+            end: JobEnd::Done,
+        });
+    });
+    assert!(!reinitialized.decide().0.standing.forked);
+}
+
 #[test]
 fn a_leader_that_responds_only_after_the_start_still_shows_the_fork() {
     let mut started = compared(LACKING).with(|scene| scene.o.postgres.led = None);

@@ -104,7 +104,12 @@ pub fn is_inconclusive(cx: &Context, lineage: &Lineage) -> bool {
 fn left_the_leader(cx: &Context) -> Option<Timeline> {
     let (postgres, lineage) = (&cx.seen.postgres, cx.seen.lineage.as_ref()?);
     let control = postgres.control.as_ref()?;
+    // Just after a clone, the control file may still be known only from the data that it has replaced.
+    let finished = cx.seen.finished.as_ref();
+    let is_outdated =
+        finished.is_some_and(|last| last.job.replaces_data() && lineage.at <= last.at);
     let applies = lineage.own_checkpoint == OwnCheckpoint::Lacking(control.checkpoint)
+        && !is_outdated
         && has_written(cx)
         && cx.lock == Lock::Other(lineage.leader.clone())
         && cx.settings.cluster.standby_cluster.is_none()
