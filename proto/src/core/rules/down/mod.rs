@@ -9,9 +9,10 @@ use super::{handover, inherit, rejoin, requests};
 use crate::core::judge::tenure::{Lock, Tenure};
 use crate::core::reason::Reason;
 use crate::core::rules::steps::upstream::Source;
-use crate::core::seen::{Job, Process, RewindState};
+use crate::core::seen::{ControlState, Job, Process, RewindState};
 use crate::dcs::PgRole;
 use crate::ids::MemberName;
+use crate::wal::{Lsn, Timeline};
 use std::time::Duration;
 
 /// After this many failed starts a leader releases the lock. Its data is not removed.
@@ -44,7 +45,7 @@ fn paused(cx: &mut Context) -> Reason {
         return if cx.stopped_to_hand_over() {
             leader_down(cx, tenure)
         } else {
-            release::begin(cx, None, Reason::ReleasedInPause)
+            release::begin(cx, clean_shutdown(cx), Reason::ReleasedInPause)
         };
     }
     if let Some(reason) = requested_restart(cx) {
@@ -74,6 +75,16 @@ fn paused(cx: &mut Context) -> Reason {
         }
     }
     Reason::PausedDown
+}
+
+/// The end of WAL of a primary that was shut down by hand, for which lagging standbys wait after the pause. That of
+/// reverted data is not published, because it would replace the position that shows the revert.
+fn clean_shutdown(cx: &Context) -> Option<(Timeline, Lsn)> {
+    let control = cx.seen.postgres.control.as_ref()?;
+    let is_last = control.state == ControlState::ShutDown
+        && !older_data::is_end_unknown(cx)
+        && older_data::missing_on_disk(cx, None).is_none();
+    is_last.then_some((control.timeline, control.checkpoint_end?))
 }
 
 /// During a pause, starts a stopped PostgreSQL in its previous role if an operator requests it. A
@@ -256,11 +267,47 @@ fn start_alone(cx: &mut Context) -> Reason {
 
 #[cfg(test)]
 mod tests {
+    use crate::core::decision::Action;
     use crate::core::rules::fixture::leader;
-    use crate::core::seen::Process;
+    use crate::core::seen::{ControlState, Process, Sql};
     use crate::dcs::txn::TxnOutcome;
+    use crate::dcs::{Key, Op};
     use crate::ids::Revision;
-    use serde_json::json;
+    use crate::wal::Lsn;
+    use serde_json::{Value, json};
+
+    /// The position that a leader publishes when it finds PostgreSQL down in pause. It had published 100.
+    fn published_in_pause(state: ControlState, end: u64) -> Option<u64> {
+        let mut scene = leader(json!({"pause": true}))
+            .key("config", r#"{"pause":true}"#)
+            .key("status", r#"{"optime":100}"#);
+        scene.seen.postgres.process = Process::Gone;
+        scene.seen.postgres.sql = Sql::Refused;
+        let control = scene.seen.postgres.control.as_mut().expect("is read");
+        control.state = state;
+        (control.checkpoint_end, control.wal_ends_by) = (Some(Lsn(end)), Some(Lsn(end)));
+        let mut writes = scene.decide().0.actions.into_iter();
+        let release = writes.find_map(|action| match action {
+            Action::Write { txn, .. } if txn.then.contains(&Op::Delete(Key::Leader)) => Some(txn),
+            _ => None,
+        });
+        let mut changes = release.expect("the lock is released").then.into_iter();
+        changes.find_map(|change| match change {
+            Op::Put {
+                key: Key::Status,
+                value,
+                ..
+            } => serde_json::from_str::<Value>(&value).ok()?["optime"].as_u64(),
+            _ => None,
+        })
+    }
+
+    #[test]
+    fn a_leader_that_was_shut_down_in_pause_publishes_the_end_of_its_wal() {
+        assert_eq!(published_in_pause(ControlState::ShutDown, 900), Some(900));
+        assert_eq!(published_in_pause(ControlState::InProduction, 900), None);
+        assert_eq!(published_in_pause(ControlState::ShutDown, 50), None);
+    }
 
     #[test]
     fn a_restarted_agent_starts_a_crashed_primary_with_the_standbys_of_the_sync_key() {
