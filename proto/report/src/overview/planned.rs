@@ -46,7 +46,10 @@ pub(super) fn change(facts: &Facts, has_successor: bool) -> Option<String> {
     let Some(leader) = facts.leader() else {
         let record = &facts.view.record.as_ref()?.record;
 
-        let is_clean = record.state == RecordState::Released && record.final_position.is_some();
+        // In pause, no member takes over.
+        let is_clean = record.state == RecordState::Released
+            && record.final_position.is_some()
+            && !facts.config.pause;
         return (is_clean && has_successor).then(|| format!("{} has handed over.", record.owner));
     };
     let report = facts.report(leader)?;

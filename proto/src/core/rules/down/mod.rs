@@ -78,10 +78,12 @@ fn paused(cx: &mut Context) -> Reason {
 }
 
 /// The end of WAL of a primary that was shut down by hand, for which lagging standbys wait after the pause. That of
-/// reverted data is not published, because it would replace the position that shows the revert.
+/// reverted data is not published, because it would replace the position that shows the revert. Nor is it while a
+/// switchover is pending: its candidate would need no votes, although the operator may start this server again.
 fn clean_shutdown(cx: &Context) -> Option<(Timeline, Lsn)> {
     let control = cx.seen.postgres.control.as_ref()?;
     let is_last = control.state == ControlState::ShutDown
+        && cx.view()?.failover.is_none()
         && !older_data::is_end_unknown(cx)
         && older_data::missing_on_disk(cx, None).is_none();
     is_last.then_some((control.timeline, control.checkpoint_end?))
