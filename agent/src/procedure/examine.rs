@@ -63,6 +63,25 @@ pub(super) fn later_timeline(
     })
 }
 
+/// The timeline that a failed recovery has followed although the backup is not in its history. `logged` returns what
+/// follows a text in the server's log.
+pub(super) fn foreign_timeline(
+    logged: impl Fn(&str) -> Vec<String>,
+    of_backup: Option<Timeline>,
+) -> Option<Timeline> {
+    // The message's detail has the same words.
+    let refused = |text: &String| text.split_once(" is not a child")?.0.parse().ok();
+    if let Some(number) = logged("requested timeline").iter().find_map(refused) {
+        return Some(Timeline(number));
+    }
+    // PostgreSQL reads the backup's checkpoint before it compares the histories. It takes the other timeline's WAL file
+    // if that timeline has reached the same position.
+    logged("could not locate required checkpoint record").pop()?;
+    let file = logged("restored log file \"").pop()?;
+    let read = Timeline(u32::from_str_radix(file.get(..8)?, 16).ok()?);
+    (!file.contains(".history") && read > of_backup?).then_some(read)
+}
+
 /// A warning if the copy ends just after the beginning of a timeline that has replaced other data. The archive does
 /// not say when that happened.
 pub(super) fn doubtful_timeline(history: &TimelineHistory) -> Option<String> {
@@ -150,5 +169,34 @@ mod tests {
         assert!(!doubts(
             "1\t0/5000000\tno recovery target specified\n3\t1/5000000\tx\n"
         ));
+    }
+
+    /// The foreign timeline in the log of a recovery from a backup on timeline 2.
+    fn foreign_in(log: &str) -> Option<Timeline> {
+        let logged = |mark: &str| {
+            let rests = log.lines().filter_map(|line| line.split_once(mark));
+            rests.map(|(_, rest)| rest.trim().to_owned()).collect()
+        };
+        foreign_timeline(logged, Some(Timeline(2)))
+    }
+
+    #[test]
+    fn a_refused_timeline_is_found_although_the_detail_follows() {
+        let log = "FATAL:  requested timeline 5 is not a child of this server's history\n\
+            DETAIL:  Latest checkpoint is at 0/A000118 on timeline 2, but in the history of the requested timeline, \
+            the server forked off from that timeline at 0/9000000.";
+        assert_eq!(foreign_in(log), Some(Timeline(5)));
+    }
+
+    #[test]
+    fn a_missing_checkpoint_shows_a_foreign_timeline_only_if_its_file_was_read() {
+        let after = |file: &str| {
+            foreign_in(&format!(
+                "LOG:  restored log file \"{file}\" from archive\nFATAL:  could not locate required checkpoint record"
+            ))
+        };
+        assert_eq!(after("00000004000000000000000A"), Some(Timeline(4)));
+        assert_eq!(after("00000002000000000000000A"), None);
+        assert_eq!(after("00000004.history"), None);
     }
 }

@@ -156,11 +156,10 @@ async fn recover(
     programs.doing("recovering");
     set_target(state, &target.map(text).unwrap_or_default(), timeline)?;
     if let Err(error) = copy.start(&RECOVERY).await {
-        let requested = copy.logged("requested timeline").pop();
-        let forked = requested.and_then(|text| text.split_once(" is not a child")?.0.parse().ok());
-        return match forked {
+        let of_backup = programs.identity().await.map(|(_, timeline)| timeline);
+        return match examine::foreign_timeline(|mark| copy.logged(mark), of_backup.ok()) {
             // The backup is from a branch that an earlier restore has abandoned.
-            Some(number @ 2..) if target.is_some() => Ok(Some(Timeline(number))),
+            Some(later @ Timeline(2..)) if target.is_some() => Ok(Some(later)),
             _ => Err(explained(copy, error)),
         };
     }
