@@ -26,14 +26,18 @@ pub(super) async fn review(programs: &Programs, procedure: &Procedure) -> Result
             .err()
             .map(|why| format!("ANALYZE has failed: {why}.")),
     );
-    let outdated = upkeep::texts_of_all(&programs.ctx, OUTDATED_EXTENSIONS)
-        .await
-        .map_err(anyhow::Error::from_boxed)?;
-    notes.extend(
-        outdated
-            .iter()
-            .map(|(database, command)| format!("In database {database}, run: {command}")),
-    );
+    // The new data is in use by now, so a query that times out on a busy machine must not fail the command.
+    match upkeep::texts_of_all(&programs.ctx, OUTDATED_EXTENSIONS).await {
+        Ok(outdated) => notes.extend(
+            outdated
+                .iter()
+                .map(|(database, command)| format!("In database {database}, run: {command}")),
+        ),
+        Err(err) => notes.push(format!(
+            "Warning: it is not known whether extensions need an update: {:#}.",
+            anyhow::Error::from_boxed(err)
+        )),
+    }
     notes.extend(
         archive::catch_up(programs)
             .await
