@@ -7,8 +7,8 @@
 # HOST defaults to that of the last deployment. Ports that this machine cannot reach are forwarded through an ssh tunnel,
 # which stays open in the background.
 #
-# Other keys and comments in .env.local are kept, and the previous file is saved if anything changes. The script prints
-# no secrets and can be run again.
+# Other keys and comments in .env.local are kept. If anything changes, the previous file is saved in
+# ~/.config/gardenos/env-backups, where git cannot add it. The script prints no secrets and can be run again.
 #
 #   --env FILE             (default .env.local)
 #   --database-host NAME   how this machine reaches 5000 and 5001 (default: HOST, or a tunnel)
@@ -23,6 +23,7 @@ set -eu
 here=$(CDPATH='' cd "$(dirname "$0")" && pwd)
 template=$here/gardenos-prod/.env.local.hetzner-gardenos
 env_file=.env.local database_host='' supabase_url='' host='' ssh_config='' rights='' service_key='' only_close=no
+start='npm run dev'
 # shellcheck source=deploy/lib/laptop.sh
 . "$here/lib/laptop.sh"
 
@@ -54,7 +55,7 @@ database_host=${database_host:-${host#*@}}
 tunnel=$memory/tunnel-$(echo "${host#*@}" | cksum | cut -d ' ' -f 1)
 umask 077
 work=$(mktemp -d)
-trap 'rm -rf "$work"' EXIT
+trap 'rm -rf "$work" "$env_file.new-$$"' EXIT
 trap 'exit 130' INT TERM HUP
 
 # current KEY: prints the value in the application's file.
@@ -123,6 +124,9 @@ reach() {
 
 # ---- developer settings -------------------------------------------------------------------------------------
 
+# url_encoded PATH: replaces the characters that end or change a parameter of a URL.
+url_encoded() { printf '%s\n' "$1" | sed -e 's/%/%25/g' -e 's/ /%20/g' -e 's/#/%23/g' -e 's/&/%26/g' -e 's/+/%2B/g' -e 's/=/%3D/g' -e 's/?/%3F/g' -e 's/[$]/%24/g'; }
+
 fetch() {
     # The old server's key gave full access too.
     if [ "$rights" = --full-access ] && [ -n "$(current SUPABASE_SERVICE_ROLE_KEY)" ]; then service_key=--service-key; fi
@@ -141,7 +145,7 @@ fetch() {
         # Only if the server runs Supabase.
         if [ -n "$supabase_url" ] && grep -q '^SUPABASE_PUBLIC_URL=' "$work/settings"; then printf 'SUPABASE_PUBLIC_URL=%s\n' "${supabase_url%/}"; fi
         sed "${supabase_url:+/^SUPABASE_PUBLIC_URL=/d}" "$work/settings"
-        printf 'CA_FILE=%s\nDATABASE_HOST=%s\n' "$ca_file" "$database_host"
+        printf 'CA_FILE=%s\nDATABASE_HOST=%s\n' "$(url_encoded "$ca_file")" "$database_host"
     } >"$work/values"
 }
 
@@ -216,9 +220,28 @@ warnings() {
     ! hides_rows || echo "warning: tables with row-level security, which appear empty through DATABASE_URL unless a policy applies to $(value DEVELOPER_ROLE): $(value HIDDEN_TABLES); --full-access shows all rows"
 }
 
+# hide_from_git: covers the file, and the copies that earlier versions of this script have put beside it.
+hide_from_git() (
+    cd "$(dirname "$env_file")"
+    git rev-parse --is-inside-work-tree >/dev/null 2>&1 || return 0
+    name=$(basename "$env_file")
+    for file in "$name" "$name".backup-*; do
+        [ "$file" = "$name" ] || [ -e "$file" ] || continue
+        if git ls-files --error-unmatch -- "$file" >/dev/null 2>&1; then
+            echo "warning: git tracks $file, which has secrets: run git rm --cached $file" >&2
+        elif ! git check-ignore -q -- "$file"; then
+            excluded=$(git rev-parse --git-path info/exclude)
+            mkdir -p "$(dirname "$excluded")"
+            printf '\n%s\n' "$file" >>"$excluded"
+            echo "    git now ignores $file, through $excluded"
+        fi
+    done
+)
+
 write() {
     kept=''
     say "$env_file"
+    hide_from_git
     filled >"$work/filled"
     server_side_keys >>"$work/filled"
     [ ! -e "$env_file" ] || kept=$(unserved || true)
@@ -229,15 +252,16 @@ write() {
         return
     fi
     if [ -e "$env_file" ]; then
-        backup=$env_file.backup-$(date +%Y%m%d-%H%M%S)
+        mkdir -p "$memory/env-backups"
+        backup=$memory/env-backups/$(basename "$(dirname "$ca_file")")-$(basename "$env_file").backup-$(date +%Y%m%d-%H%M%S)
         # Never overwrite an earlier backup.
         [ ! -e "$backup" ] || backup=$backup-$$
         cp -p "$env_file" "$backup"
         echo "    saved the previous file as $backup"
     fi
     # Replace the file atomically.
-    cp "$work/new" "$env_file.new"
-    mv "$env_file.new" "$env_file"
+    cp "$work/new" "$env_file.new-$$"
+    mv "$env_file.new-$$" "$env_file"
     echo "    set $(cut -d = -f 1 "$work/filled" | paste -sd ' ' -)"
 }
 
@@ -285,9 +309,10 @@ try_supabase() {
     elif answers "$url"; then
         echo "    $url responds"
     elif answers "$url" --cacert "$ca_file"; then
+        start="NODE_EXTRA_CA_CERTS='$ca_file' $start"
         cat <<TEXT
     $url responds with a certificate from the stack's own CA: import $ca_file
-    into your browser, and start the application with NODE_EXTRA_CA_CERTS=$ca_file npm run dev
+    into your browser, and start the application with $start
 TEXT
     else
         cat <<TEXT
@@ -314,6 +339,6 @@ cat <<TEXT
     database  $(value POSTGRES_DB) at $database_host:$(value DATABASE_PORT) (writes), :$(value DATABASE_READ_PORT) (reads), role $(value DEVELOPER_ROLE), $([ -n "$rights" ] && echo "may change rows" || echo "reads only")
     Supabase  $(value SUPABASE_PUBLIC_URL | grep . || echo none)
     settings  $env_file, for you only
-    next      npm run dev, then http://localhost:3000
+    next      $start, then http://localhost:3000
 TEXT
 warnings >&2

@@ -5,12 +5,12 @@
 # make_laptop CHECKOUT: sets `script` and `setup_script` to commands that run these two there.
 make_laptop() {
     local bin=$work/laptop name
-    install_missing dash=dash libarchive-tools=bsdtar original-awk=original-awk toybox=toybox busybox=busybox perl=shasum openssh-client=ssh
+    install_missing dash=dash libarchive-tools=bsdtar original-awk=original-awk toybox=toybox busybox=busybox perl=shasum git=git openssh-client=ssh
     mkdir -p "$bin"
     for name in basename cat cksum cmp cp cut date dirname du find grep head install mkdir mktemp mv paste rm sed seq sleep tail; do
         ln -sf "$(command -v toybox)" "$bin/$name"
     done
-    for name in sh=dash tar=bsdtar awk=original-awk tr=busybox shasum ssh curl "psql=$(installed_postgres)/psql"; do
+    for name in sh=dash tar=bsdtar awk=original-awk tr=busybox shasum ssh curl git "psql=$(installed_postgres)/psql"; do
         ln -sf "$(command -v "${name#*=}")" "$bin/${name%=*}"
     done
     script=$work/deploy-gardenos-prod-to-hetzner.sh setup_script=$work/setup-local-for-hetzner-gardenos.sh

@@ -115,6 +115,7 @@ parts_checks() {
     /usr/bin/python3 "$stack/tests/parts.py" "$stack"
     developer_can DATABASE_URL DATABASE_READ_URL NEXT_PUBLIC_SUPABASE_URL NEXT_PUBLIC_SUPABASE_ANON_KEY NEXT_PUBLIC_SUPABASE_PUBLISHABLE_KEY
     with_setting COMPOSE_PROFILES etcd3,pgbouncer developer_can DATABASE_URL DATABASE_READ_URL DATABASE_POOL_URL
+    secrets_stay_out_of_git
     with_setting COMPOSE_PROFILES auth,studio with_setting REST_ADDRESS fastapi:8000 gateway_has auth rest meta studio
     refused REST_ADDRESS http://fastapi
     configure
@@ -147,7 +148,20 @@ developer_can() {
     echo "    .env.local with $(secret COMPOSE_PROFILES): $found"
 }
 
-# developer_machine: the real script, with stand-ins for ssh, Docker and psql: the server is this directory.
+# A project with a space in its path, Next.js's rule for git, and a copy that version 0.4.0 has left.
+secrets_stay_out_of_git() {
+    local app="$work/my app" found
+    git init -q "$app"
+    echo '.env*.local' >"$app/.gitignore"
+    echo SECRET=1 | tee "$app/.env.local" >"$app/.env.local.backup-20261225-120000"
+    developer_machine "$app" || { cat "$work/developer.log" && die "the set-up fails"; }
+    found=$(git -C "$app" ls-files --others --exclude-standard | paste -sd ' ')
+    [ "$found" = '.gitignore gardenos-ca.crt' ] || die "git would add $found"
+    grep -qx SECRET=1 "$work"/config/gardenos/env-backups/* || die "the previous file was not saved"
+    grep -q '^DATABASE_URL=.*sslrootcert=.*/my%20app/gardenos-ca.crt$' "$app/.env.local" || die "the path of the CA is not encoded"
+}
+
+# developer_machine [PROJECT]: the real script, with stand-ins for ssh, Docker and psql: the server is this directory.
 developer_machine() {
     local bin=$work/developer status=0 listener key
     rm -rf "$work/app" "$work/port"
@@ -162,7 +176,7 @@ while True: s.accept()[0].close()' >"$work/port" &
     listener=$!
     until [ -s "$work/port" ]; do sleep 0.05; done
     for key in DATABASE_PORT DATABASE_READ_PORT; do set_to "$key" "$(cat "$work/port")"; done
-    MOCKS=$bin "$setup_script" --env "$work/app/.env.local" --database-host 127.0.0.1 \
+    XDG_CONFIG_HOME=$work/config MOCKS=$bin "$setup_script" --env "${1:-$work/app}/.env.local" --database-host 127.0.0.1 \
         --supabase-url http://127.0.0.1:1 gardenos-host >"$work/developer.log" 2>&1 || status=$?
     kill "$listener"
     for key in DATABASE_PORT DATABASE_READ_PORT; do set_to "$key" ''; done
