@@ -63,13 +63,15 @@ def configuration() -> str:
         return jinja2.Template((role / "templates/haproxy.cfg.j2").read_text()).render(values) + "\n"
     text = "".join(file.read_text() for file in sorted(stack.glob("runtime/haproxy/*.cfg")))
     text = re.sub(r"postgres-(\d):", r"127.0.1.\1:", text).replace("/etc/gardenos/certs", str(stack / "certs/haproxy"))
-    return re.sub(r"stats socket .*", "", text)
+    return re.sub(r"stats socket .*", "", text).replace("/etc/gardenos/haproxy", str(stack / "runtime/haproxy"))
 
 
 def sysctls() -> dict[str, int]:
     if kind == "stack":
         return yaml.safe_load((stack / "docker-compose.yml").read_text())["services"]["haproxy"].get("sysctls", {})
-    return {}
+    # On a plain host, a sending session needs the setting that the manual advises.
+    advice = re.search(r"sysctl `([\w.]+)=(\d+)`", (project / "docs/reference/health-checks.md").read_text())
+    return {advice[1]: int(advice[2])}
 
 
 def session() -> socket.socket:
