@@ -1,6 +1,6 @@
 # Images of the stack. Targets:
 #
-#   full       garden-agent, gardenctl, PostgreSQL and pgBackRest: a node (the default, and the last)
+#   full       garden-agent, gardenctl, PostgreSQL, pgBackRest and restic: a node (the default, and the last)
 #   slim       garden-agent and gardenctl only: for a PostgreSQL that comes from elsewhere, and for operators
 #   etcd       Debian's etcd and etcdctl
 #   haproxy    Debian's HAProxy, and dehydrated, which orders certificates for it
@@ -117,16 +117,24 @@ CMD ["/etc/gardenos/agent"]
 # ---- a node --------------------------------------------------------------------------------------------
 FROM base AS full
 ARG PG_MAJOR=15
-ARG EXTENSIONS="pgvector hypopg partman pgaudit pgrouting pgtap plpgsql-check postgis-3 postgis-3-scripts repack rum"
+ARG EXTENSIONS="pgvector http hypopg partman pgaudit pgrouting pgtap plpgsql-check postgis-3 postgis-3-scripts repack rum"
 ARG PGDG=yes
 # Supabase's Realtime needs wal2json, and pg_cron is preloaded. PGDG's extensions can conflict with Debian's server, so
 # the server comes from PGDG too. `create_main_cluster = false` leaves initdb to the agent. The symbolic link makes
 # postgresql.bin_dir independent of the version.
-# hadolint ignore=DL3008,SC3054
+#
+# The programs for backups come from the distribution, as in the tests. Only a PostgreSQL that is newer than the
+# distribution's gets PGDG's pgBackRest, because an older one does not support it.
+# hadolint ignore=DL3008,DL4006,SC3054
 RUN mkdir -p /etc/postgresql-common; \
     echo 'create_main_cluster = false' > /etc/postgresql-common/createcluster.conf; \
     apt-get update; \
-    apt-get install -y --no-install-recommends postgresql-common; \
+    apt-get install -y --no-install-recommends postgresql-common python3-boto3 restic; \
+    own_major=$(apt-cache show postgresql | sed -n 's/^Version: \([0-9]*\).*/\1/p' | tail -n 1); \
+    if [ "$PG_MAJOR" -le "$own_major" ]; then \
+        apt-get install -y --no-install-recommends pgbackrest; \
+        printf 'Package: pgbackrest\nPin: release o=apt.postgresql.org\nPin-Priority: -1\n' >/etc/apt/preferences.d/pgbackrest; \
+    fi; \
     if [ "$PGDG" = yes ]; then \
         /usr/share/postgresql-common/pgdg/apt.postgresql.org.sh -y; \
     fi; \

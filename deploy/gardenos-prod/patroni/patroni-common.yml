@@ -1,5 +1,6 @@
 # Settings shared by the three nodes, in Patroni's format. A node merges the files of /etc/gardenos/agent in name order:
 #
+#   05-storage.yml     callbacks that repair Storage's bucket, if there is one, from scripts/configure
 #   10-common.yml      this file
 #   20-node.yml        patroni-N-prod.yml: name and addresses
 #   30-parameters.yml  memory and connections, from scripts/compute-parameters

@@ -13,6 +13,8 @@ case ${1:-} in -h | --help) sed -n '1d; /^# shellcheck/q; /^#/!q; s/^# \{0,1\}//
 
 # shellcheck source=deploy/gardenos-prod/scripts/wait.sh
 source "$stack/scripts/wait.sh"
+# shellcheck source=deploy/gardenos-prod/scripts/repository.sh
+source "$stack/scripts/repository.sh"
 
 say() { printf '%s %s\n' "${say_prefix:-==>}" "$*"; }
 warn() { printf 'warning: %s\n' "$*" >&2; }
@@ -177,8 +179,24 @@ container() {
     printf 'gardenos-%s-prod' "$1"
 }
 
+# of_project NAME: prints the full name of a volume or a network.
+of_project() { printf '%s_%s' "$(setting COMPOSE_PROJECT_NAME)" "$1"; }
+
 etcd_members() { if profile etcd3; then echo 1 2 3; else echo 1; fi; }
 etcd_answers() { docker exec "$(container "etcd-$1")" etcdctl --command-timeout=3s --endpoints=https://127.0.0.1:2379 endpoint health; }
+
+# in_etcd ARGUMENT...: runs etcdctl in the first member that can carry it out.
+in_etcd() {
+    local n
+    for n in $(etcd_members); do
+        ! docker exec "$(container "etcd-$n")" etcdctl --endpoints=https://127.0.0.1:2379 "$@" </dev/null 2>/dev/null || return 0
+    done
+    die "etcd does not respond: start it with scripts/compose up -d $(etcd_members | sed 's/[123]/etcd-&/g')"
+}
+
+# cluster_key NAME: prints the value, or nothing if etcd lacks the key.
+cluster_key() { in_etcd get --print-value-only "/service/gardenos/$1"; }
+forget_cluster() { in_etcd del --prefix /service/gardenos/ >/dev/null; }
 
 # leader: prints the service name of the node that leads; fails when there is none.
 leader() {
@@ -221,6 +239,9 @@ whole() {
     return 1
 }
 
+# connection_limit N: prints max_connections of node N.
+connection_limit() { docker exec "$(container "postgres-$1")" psql -U postgres -XAtq -d postgres -c 'show max_connections' </dev/null; }
+
 # wait_whole SECONDS
 wait_whole() {
     wait_until "$1" whole || die "the cluster does not have a leader and two streaming standbys after $1 s without progress; see scripts/compose ps, docker logs gardenos-postgres-N-prod"
@@ -251,6 +272,19 @@ unused_repository_path() {
     path=$(repository_path)
     echo "${path%-????????T??????Z}-$(date -u +%Y%m%dT%H%M%SZ)"
 }
+
+# use_repository PATH: call it while the nodes are stopped, so that no WAL reaches the other cluster's repository.
+use_repository() {
+    set_setting BACKUP_S3_PATH "$1"
+    "$stack/scripts/configure" </dev/null >/dev/null
+    say "the backups are now in $1: run deploy-gardenos-prod-to-hetzner.sh --save-secrets on your machine afterwards"
+}
+
+# storage_tenant: prints the directory of the uploaded files in Storage's volume.
+storage_tenant() { echo "$(setting_or STORAGE_BUCKET gardenos)/$(setting_or STORAGE_TENANT gardenos)"; }
+
+# cron_database: prints the only database in which pg_cron can be created.
+cron_database() { setting_or CRON_DATABASE "$(setting_or POSTGRES_DB postgres)"; }
 
 # recovery_digest: prints a digest of the settings whose saved copy must be current for a recovery.
 recovery_digest() { grep -E '^(BACKUP_(TYPE|S3_|CIPHER)|STORAGE_S3_|PG_MAJOR|JWT_SECRET|POSTGRES_PASSWORD)' "$settings" | sha256sum; }

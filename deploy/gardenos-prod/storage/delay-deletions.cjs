@@ -10,12 +10,19 @@ const { FILE_STORAGE_BACKEND_PATH: volume, GLOBAL_S3_BUCKET: bucket, TENANT_ID: 
 const files = join(volume, bucket, tenant, '/')
 const requests = join(volume, 'deletions')
 const rm = fs.rm
+const endsInVersion = /[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$/
+
+function unlessAbsent(error) {
+  if (!['ENOENT', 'ENOTDIR', 'EISDIR'].includes(error.code)) throw error
+}
 
 fs.rm = async (path, options) => {
   if (!String(path).startsWith(files)) return rm(path, options)
   await fs.mkdir(requests, { recursive: true })
   // One list per minute, so that no list is purged while it grows. The newline ends a line that a crash has cut short.
   await fs.appendFile(join(requests, String(Math.floor(Date.now() / 60000))), '\n' + JSON.stringify(String(path)))
+  // While the description of a resumable upload exists, its client takes the undeleted file for a completed upload.
+  if (endsInVersion.test(path)) await fs.unlink(`${path}.json`).catch(unlessAbsent)
 }
 require('node:module').syncBuiltinESMExports()
 
