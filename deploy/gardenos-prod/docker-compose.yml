@@ -8,7 +8,8 @@
 # writable server.
 #
 # No secret is in this file or in the environment of etcd, the nodes or HAProxy: they read files below
-# runtime/ and certs/, which scripts/make-secrets and scripts/make-certs write.
+# runtime/ and certs/, which scripts/make-secrets and scripts/make-certs write. The mounts begin with STACK_DIRECTORY, so
+# that they are the same when Compose is run through a symbolic link.
 
 x-logging: &logging
   driver: json-file
@@ -121,7 +122,7 @@ services:
       ETCD_INITIAL_ADVERTISE_PEER_URLS: https://etcd-1:2380
     volumes:
       - etcd-1-data:/var/lib/etcd
-      - ./certs/etcd-1:/etc/gardenos/certs:ro
+      - ${STACK_DIRECTORY:-.}/certs/etcd-1:/etc/gardenos/certs:ro
 
   etcd-2:
     <<: *etcd
@@ -135,7 +136,7 @@ services:
       ETCD_INITIAL_ADVERTISE_PEER_URLS: https://etcd-2:2380
     volumes:
       - etcd-2-data:/var/lib/etcd
-      - ./certs/etcd-2:/etc/gardenos/certs:ro
+      - ${STACK_DIRECTORY:-.}/certs/etcd-2:/etc/gardenos/certs:ro
 
   etcd-3:
     <<: *etcd
@@ -149,7 +150,7 @@ services:
       ETCD_INITIAL_ADVERTISE_PEER_URLS: https://etcd-3:2380
     volumes:
       - etcd-3-data:/var/lib/etcd
-      - ./certs/etcd-3:/etc/gardenos/certs:ro
+      - ${STACK_DIRECTORY:-.}/certs/etcd-3:/etc/gardenos/certs:ro
 
   postgres-1:
     <<: *postgres
@@ -161,8 +162,8 @@ services:
     volumes:
       - postgres-1-data:/var/lib/postgresql/data
       - backups:/var/lib/pgbackrest
-      - ./runtime/postgres-1:/etc/gardenos/agent:ro
-      - ./certs/postgres-1:/etc/gardenos/certs:ro
+      - ${STACK_DIRECTORY:-.}/runtime/postgres-1:/etc/gardenos/agent:ro
+      - ${STACK_DIRECTORY:-.}/certs/postgres-1:/etc/gardenos/certs:ro
 
   postgres-2:
     <<: *postgres
@@ -174,8 +175,8 @@ services:
     volumes:
       - postgres-2-data:/var/lib/postgresql/data
       - backups:/var/lib/pgbackrest
-      - ./runtime/postgres-2:/etc/gardenos/agent:ro
-      - ./certs/postgres-2:/etc/gardenos/certs:ro
+      - ${STACK_DIRECTORY:-.}/runtime/postgres-2:/etc/gardenos/agent:ro
+      - ${STACK_DIRECTORY:-.}/certs/postgres-2:/etc/gardenos/certs:ro
 
   postgres-3:
     <<: *postgres
@@ -187,8 +188,8 @@ services:
     volumes:
       - postgres-3-data:/var/lib/postgresql/data
       - backups:/var/lib/pgbackrest
-      - ./runtime/postgres-3:/etc/gardenos/agent:ro
-      - ./certs/postgres-3:/etc/gardenos/certs:ro
+      - ${STACK_DIRECTORY:-.}/runtime/postgres-3:/etc/gardenos/agent:ro
+      - ${STACK_DIRECTORY:-.}/certs/postgres-3:/etc/gardenos/certs:ro
 
   haproxy:
     <<: *own
@@ -205,8 +206,8 @@ services:
       - "${BIND_DATABASE:-127.0.0.1}:${DATABASE_READ_PORT:-5001}:5001"
       - "${BIND_STATISTICS:-127.0.0.1}:${STATISTICS_PORT:-7000}:7000"
     volumes:
-      - ./runtime/haproxy:/etc/gardenos/haproxy:ro
-      - ./certs/haproxy:/etc/gardenos/certs:ro
+      - ${STACK_DIRECTORY:-.}/runtime/haproxy:/etc/gardenos/haproxy:ro
+      - ${STACK_DIRECTORY:-.}/certs/haproxy:/etc/gardenos/certs:ro
     sysctls:
       # Close a connection after about 13 s without an acknowledgement, instead of 15 minutes.
       net.ipv4.tcp_retries2: 5
@@ -238,8 +239,8 @@ services:
     ports:
       - "${BIND_DATABASE:-127.0.0.1}:${PGBOUNCER_PORT:-6432}:6432"
     volumes:
-      - ./runtime/pgbouncer:/etc/gardenos/pgbouncer:ro
-      - ./certs/pgbouncer:/etc/gardenos/certs:ro
+      - ${STACK_DIRECTORY:-.}/runtime/pgbouncer:/etc/gardenos/pgbouncer:ro
+      - ${STACK_DIRECTORY:-.}/certs/pgbouncer:/etc/gardenos/certs:ro
     mem_limit: ${PGBOUNCER_MEMORY:-128m}
     cpus: ${PGBOUNCER_CPUS:-1}
     pids_limit: 32
@@ -276,6 +277,8 @@ services:
       # By default Auth keeps no connection, and opens five for each request for a user.
       GOTRUE_DB_MAX_IDLE_POOL_SIZE: "20"
       GOTRUE_DB_CONN_MAX_LIFETIME: 5m
+      # Auth does not check an idle connection, so after a change of leader each would fail one request.
+      GOTRUE_DB_CONN_MAX_IDLE_TIME: 2s
       GOTRUE_JWT_ADMIN_ROLES: service_role
       GOTRUE_JWT_AUD: authenticated
       GOTRUE_JWT_DEFAULT_GROUP_NAME: authenticated
@@ -293,8 +296,8 @@ services:
       GOTRUE_SMTP_USER: ${SMTP_USER:-}
       GOTRUE_SMTP_SENDER_NAME: ${SMTP_SENDER_NAME:-}
     volumes:
-      - ./runtime/auth:/etc/gardenos/auth:ro
-      - ./certs/clients:/etc/gardenos/certs:ro
+      - ${STACK_DIRECTORY:-.}/runtime/auth:/etc/gardenos/auth:ro
+      - ${STACK_DIRECTORY:-.}/certs/clients:/etc/gardenos/certs:ro
     mem_limit: ${AUTH_MEMORY:-256m}
     cpus: ${AUTH_CPUS:-1}
     healthcheck:
@@ -325,8 +328,8 @@ services:
       PGRST_SERVER_HOST: 0.0.0.0
       PGRST_ADMIN_SERVER_PORT: "3001"
     volumes:
-      - ./runtime/rest:/etc/gardenos/rest:ro
-      - ./certs/clients:/etc/gardenos/certs:ro
+      - ${STACK_DIRECTORY:-.}/runtime/rest:/etc/gardenos/rest:ro
+      - ${STACK_DIRECTORY:-.}/certs/clients:/etc/gardenos/certs:ro
     mem_limit: ${REST_MEMORY:-256m}
     cpus: ${REST_CPUS:-1}
     healthcheck:
@@ -387,11 +390,11 @@ services:
       REGION: ${STORAGE_REGION:-local}
       ENABLE_IMAGE_TRANSFORMATION: "true"
       IMGPROXY_URL: http://imgproxy:5001
-      NODE_OPTIONS: --require=/etc/gardenos/storage/delay-deletions.cjs
+      NODE_OPTIONS: --require=/etc/gardenos/storage/delay-deletions.cjs --require=/etc/gardenos/storage/discard-bodies.cjs
     volumes:
-      - ./runtime/storage:/etc/gardenos/storage:ro
+      - ${STACK_DIRECTORY:-.}/runtime/storage:/etc/gardenos/storage:ro
       - storage-data:/var/lib/storage
-      - ./certs/clients:/etc/gardenos/certs:ro
+      - ${STACK_DIRECTORY:-.}/certs/clients:/etc/gardenos/certs:ro
     mem_limit: ${STORAGE_MEMORY:-512m}
     cpus: ${STORAGE_CPUS:-1}
     healthcheck:
@@ -443,7 +446,7 @@ services:
       # PG_META_DB_SSL_ROOT_CERT expects the certificate's text, which an env file cannot hold.
       NODE_EXTRA_CA_CERTS: /etc/gardenos/certs/ca.crt
     volumes:
-      - ./certs/clients:/etc/gardenos/certs:ro
+      - ${STACK_DIRECTORY:-.}/certs/clients:/etc/gardenos/certs:ro
     mem_limit: ${META_MEMORY:-512m}
     cpus: ${META_CPUS:-1}
     healthcheck:
@@ -506,7 +509,7 @@ services:
     ports:
       - "${BIND_GATEWAY:-127.0.0.1}:${GATEWAY_PORT:-8000}:8000"
     volumes:
-      - ./runtime/gateway:/etc/gardenos/haproxy:ro
+      - ${STACK_DIRECTORY:-.}/runtime/gateway:/etc/gardenos/haproxy:ro
     mem_limit: ${GATEWAY_MEMORY:-256m}
     cpus: ${GATEWAY_CPUS:-1}
     pids_limit: 64
@@ -529,7 +532,7 @@ services:
       - "${BIND_PUBLIC:-0.0.0.0}:${PUBLIC_HTTP_PORT:-80}:8080"
       - "${BIND_PUBLIC:-0.0.0.0}:${PUBLIC_HTTPS_PORT:-443}:8443"
     volumes:
-      - ./runtime/front:/etc/gardenos/haproxy:ro
+      - ${STACK_DIRECTORY:-.}/runtime/front:/etc/gardenos/haproxy:ro
     mem_limit: ${FRONT_MEMORY:-256m}
     cpus: ${FRONT_CPUS:-1}
     pids_limit: 64
@@ -554,10 +557,10 @@ services:
     ports:
       - "${BIND_MONITORING:-127.0.0.1}:${PROMETHEUS_PORT:-9090}:9090"
     volumes:
-      - ../monitoring/prometheus:/etc/prometheus:ro
-      - ../monitoring/alerts.yml:/etc/prometheus-rules/alerts.yml:ro
-      - ../monitoring/alerts-stack.yml:/etc/prometheus-rules/alerts-stack.yml:ro
-      - ./certs/clients:/etc/gardenos/certs:ro
+      - ${STACK_DIRECTORY:-.}/../monitoring/prometheus:/etc/prometheus:ro
+      - ${STACK_DIRECTORY:-.}/../monitoring/alerts.yml:/etc/prometheus-rules/alerts.yml:ro
+      - ${STACK_DIRECTORY:-.}/../monitoring/alerts-stack.yml:/etc/prometheus-rules/alerts-stack.yml:ro
+      - ${STACK_DIRECTORY:-.}/certs/clients:/etc/gardenos/certs:ro
       - prometheus-data:/prometheus
     mem_limit: ${PROMETHEUS_MEMORY:-768m}
     cpus: ${PROMETHEUS_CPUS:-1}
@@ -582,10 +585,10 @@ services:
       GF_ANALYTICS_CHECK_FOR_UPDATES: "false"
     volumes:
       - grafana-data:/var/lib/grafana
-      - ../monitoring/grafana:/etc/grafana/provisioning:ro
-      - ../monitoring/dashboard.json:/etc/gardenos/dashboards/garden-agent.json:ro
-      - ../monitoring/dashboard-stack.json:/etc/gardenos/dashboards/gardenos-stack.json:ro
-      - ./runtime/grafana:/etc/gardenos/grafana:ro
+      - ${STACK_DIRECTORY:-.}/../monitoring/grafana:/etc/grafana/provisioning:ro
+      - ${STACK_DIRECTORY:-.}/../monitoring/dashboard.json:/etc/gardenos/dashboards/garden-agent.json:ro
+      - ${STACK_DIRECTORY:-.}/../monitoring/dashboard-stack.json:/etc/gardenos/dashboards/gardenos-stack.json:ro
+      - ${STACK_DIRECTORY:-.}/runtime/grafana:/etc/gardenos/grafana:ro
     mem_limit: ${GRAFANA_MEMORY:-512m}
     cpus: ${GRAFANA_CPUS:-1}
     healthcheck:
@@ -606,8 +609,8 @@ services:
       DATA_SOURCE_USER: gardenos_monitor
       DATA_SOURCE_PASS_FILE: /etc/gardenos/monitor/password
     volumes:
-      - ./certs/clients:/etc/gardenos/certs:ro
-      - ./runtime/monitor:/etc/gardenos/monitor:ro
+      - ${STACK_DIRECTORY:-.}/certs/clients:/etc/gardenos/certs:ro
+      - ${STACK_DIRECTORY:-.}/runtime/monitor:/etc/gardenos/monitor:ro
     mem_limit: 64m
     cpus: 0.5
 
