@@ -146,6 +146,7 @@ check() {
             check_extensions
             check_files
         fi
+        [ "$MODE" = save-secrets ] || check_rolled_back
         check_memory
         check_disk
         check_ports

@@ -127,6 +127,25 @@ properties() {
     target "$1" pg_restore -C -L /tmp/properties -f - <"$3.dump" | sed '/^CREATE DATABASE /d' | usable_settings | target_script "$1" "$2" >/dev/null
 }
 
+# for_indexes: prints the options with which the restore builds indexes. pgvector refuses to build one with too little
+# memory, and a parallel build would take it from the container's small /dev/shm.
+for_indexes() {
+    local node_mb
+    node_mb=$(setting_or POSTGRES_MEMORY 768m)
+    echo "-c maintenance_work_mem=$((${node_mb%m} / 2))MB -c max_parallel_maintenance_workers=0"
+}
+
+# refresh_views CONTAINER DATABASE FILE: with the database's search path, because a function may name a table without its
+# schema. That is safe, since PostgreSQL runs the query as the view's owner.
+refresh_views() {
+    wanted "$3.without" <"$3.list" | sed -n "/$view_data/p" | target "$1" sh -c 'cat >/tmp/views'
+    target "$1" pg_restore -L /tmp/views -f - <"$3.dump" | sed "/^SELECT pg_catalog.set_config('search_path'/d; /^SET row_security/d" |
+        quiet="${quiet#"$safe_path"} $(for_indexes)" target_script "$1" "$2" >/dev/null || die "a materialized view in $2 cannot be refreshed. $qualify"
+}
+
+view_data='^[0-9]*; [0-9]* [0-9]* MATERIALIZED VIEW DATA '
+qualify='If a function does not find a table or another function, run ALTER FUNCTION … SET search_path = public in the old database'
+
 # restore_database CONTAINER DATABASE FILE: restores FILE.dump, without anything of the stack's own.
 restore_database() {
     local container=$1 database=$2 file=$3 there options=(-d postgres -C)
@@ -140,10 +159,11 @@ restore_database() {
         fi
         options=(-d "$database")
     fi
-    wanted "$file.without" <"$file.list" | target "$container" sh -c 'cat >/tmp/contents'
-    docker exec -i -e "PGOPTIONS=$quiet" "$container" pg_restore -U postgres --exit-on-error --no-tablespaces \
-        --no-subscriptions -L /tmp/contents "${options[@]}" <"$file.dump" || die "the database $database cannot be restored; the message above names the object"
+    wanted "$file.without" <"$file.list" | sed "/$view_data/d" | target "$container" sh -c 'cat >/tmp/contents'
+    docker exec -i -e "PGOPTIONS=$quiet $(for_indexes)" "$container" pg_restore -U postgres --exit-on-error --no-tablespaces \
+        --no-subscriptions -L /tmp/contents "${options[@]}" <"$file.dump" || die "the database $database cannot be restored; the message above names the object. $qualify"
     [ -z "$there" ] || properties "$container" "$database" "$file"
+    refresh_views "$container" "$database" "$file"
     queries extensions definitions | new_facts "$container" "$database" |
         python3 "$stack/host/compare.py" repairs "${file%/*}/facts" /dev/stdin "$database" | target_script "$container" "$database"
     say "restored $database"
@@ -205,7 +225,7 @@ start_scratch() {
     target "$scratch" sh -c 'mkdir -p /tmp/agent && cat >/tmp/agent/role-passwords.psql' <"$stack/runtime/postgres-1/role-passwords.psql"
     target "$scratch" initdb -D /var/lib/postgresql/data/scratch --encoding UTF8 --locale en_US.UTF-8 --auth trust >/dev/null </dev/null
     target "$scratch" pg_ctl -D /var/lib/postgresql/data/scratch -w -t 3600 -s -l /tmp/server.log start \
-        -o '-c listen_addresses= -c wal_level=logical -c shared_preload_libraries=pg_stat_statements,pg_cron -c fsync=off -c cron.database_name='"$(setting_or POSTGRES_DB postgres)" </dev/null
+        -o '-c listen_addresses= -c wal_level=logical -c shared_preload_libraries=pg_stat_statements,pg_cron -c fsync=off -c cron.database_name='"$(cron_database)" </dev/null
     docker exec -e GARDENOS_AGENT_DIR=/tmp/agent "$scratch" /usr/local/share/gardenos/post-bootstrap \
         'host=/var/run/postgresql user=postgres dbname=postgres' </dev/null
 }

@@ -23,8 +23,6 @@ tenant() {
     [ "${#found[@]}" -eq 1 ] && printf '%s' "${found[0]}"
 }
 
-new_tenant() { echo "$(setting_or STORAGE_BUCKET gardenos)/$(setting_or STORAGE_TENANT gardenos)"; }
-
 check_files() {
     local known dir
     if [ "$WITHOUT_OLD" = yes ] || [ "$WITHOUT_SUPABASE" = yes ] || [ "${OLD_FILES:-}" = none ]; then return; fi
@@ -43,12 +41,13 @@ copy_files() {
     local from to
     if [ "$WITHOUT_OLD" = yes ] || [ "${OLD_FILES:-}" = none ] || done_before cutover once || [ "$(known_files)" = 0 ]; then return; fi
     from=$(tenant "$(old_files)") || die "the old Storage's directory cannot be found: --old-files"
-    to=$(new_tenant)
-    # Compose creates the volume.
-    logged "Compose cannot create Storage's volume" compose up --no-start --no-deps storage
+    to=$(storage_tenant)
+    create_storage_volume
     in_files "$from:/old:ro" "mkdir -p '/files/$to' && cp -a --update /old/. '/files/$to/'"
     say "copied $(in_files "$from:/old:ro" 'find /old -type f | wc -l') uploaded files from $from"
 }
+
+create_storage_volume() { logged "Compose cannot create Storage's volume" compose up --no-start --no-deps --no-recreate storage; }
 
 # in_files VOLUME COMMAND: runs the command in Storage's volume, as root like Storage itself.
 in_files() {

@@ -33,25 +33,28 @@ step_recover() {
     from=$(cat "$var/recover-from")
     # An interrupted attempt may have archived WAL already.
     new_repository
-    logged "Compose cannot create the nodes" compose up --no-start --no-deps postgres-1 postgres-2 postgres-3
-    logged "the database cannot be restored" "$stack/scripts/restore-cluster" --yes --from "$from"
+    logged "the database cannot be restored" "$stack/scripts/create-from-backup" --yes --from "$from"
     docker logs "$(container postgres-1)" 2>&1 | sed -n 's/.*last completed transaction was at log time //p' | tail -n 1 >"$var/recovered-until"
     logged "the bucket does not accept a new repository" "$stack/scripts/backup" check
     say "restored the database from $(setting BACKUP_S3_BUCKET)$from"
-    if ! started storage || [ -n "$(setting STORAGE_S3_ENDPOINT)" ]; then return; fi
-    logged "Compose cannot create Storage's volume" compose up --no-start --no-deps storage
-    if [ -n "$("$stack/scripts/backup-files" info --from "$from")" ]; then
-        "$stack/scripts/backup-files" restore --from "$from" | sed 's/^==>/   /'
+    started storage || return 0
+    if [ -n "$(setting STORAGE_S3_ENDPOINT)" ]; then
+        "$stack/scripts/repair-files" </dev/null || warn "not all uploaded files are back; scripts/repair-files tries again"
+    else
+        recover_files "$from"
     fi
-    lost_files >"$var/lost-files"
 }
 
-# lost_files: prints the files that the database lists and the volume lacks, as BUCKET/NAME/VERSION.
-lost_files() {
-    target_script "$(leader_container)" "$(setting POSTGRES_DB)" >"$var/listed-files" <<'SQL'
-select $$select concat_ws('/', bucket_id, name, version) from storage.objects order by 1$$ where to_regclass('storage.objects') is not null \gexec
-SQL
-    in_files "$var/listed-files:/listed:ro" "while IFS= read -r name; do [ -e \"/files/$(new_tenant)/\$name\" ] || echo \"\$name\"; done </listed"
+# Files that no backup has are reported as lost. A backup that cannot be read fails the step.
+recover_files() {
+    local saved
+    create_storage_volume
+    saved=$("$stack/scripts/backup-files" info --from "$1")
+    [ -z "$saved" ] || "$stack/scripts/backup-files" restore --from "$1" | sed 's/^==>/   /'
+    rm -f "$stack/runtime/lost-files"
+    "$stack/scripts/repair-files" --from "$1" >"$var/last.log" 2>&1 </dev/null || [ -s "$stack/runtime/lost-files" ] ||
+        { cat "$var/last.log" >&2 && die "the uploaded files cannot be restored"; }
+    cp "$stack/runtime/lost-files" "$var/lost-files"
 }
 
 losses() {

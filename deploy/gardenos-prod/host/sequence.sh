@@ -9,7 +9,7 @@ steps() {
     elif [ "$WITHOUT_OLD" = yes ]; then
         echo docker settings images etcd nodes haproxy supabase verify backups publish
     else
-        echo docker settings images backup etcd nodes haproxy restore supabase verify backups
+        echo docker settings images backup etcd nodes haproxy repository restore supabase verify backups
         [ "$MODE" = rehearse ] || echo cutover publish
     fi
 }
@@ -26,6 +26,7 @@ purpose() {
         recover) echo "restore the database and the uploaded files from the bucket" ;;
         nodes) echo "start the three PostgreSQL nodes, or update them one at a time" ;;
         haproxy) echo "start HAProxy" ;;
+        repository) echo "back the empty cluster up and restore it, and check Storage's bucket" ;;
         restore) if [ "$MODE" = rehearse ]; then echo "copy the data while the old database stays writable, and compare it"; else echo "lock the old database against writes, copy the data, and compare it"; fi ;;
         supabase) if [ "$WITHOUT_OLD" = yes ]; then echo "start Supabase's services"; else echo "copy the files that were uploaded to an old Supabase, and start the new services"; fi ;;
         verify) echo "use the database and every service, before and after a switchover" ;;
@@ -76,7 +77,7 @@ forget_outdated() {
     # The dump of an earlier rehearsal would be the only copy off the server.
     if moving && done_before backup once && { older_than '12 hours' backup || ! same_definitions; }; then forget backup; fi
     # A partly restored cluster is recreated.
-    if [ -e "$var/restore-began" ] && ! done_before restore once; then forget etcd nodes haproxy supabase verify backups; fi
+    if [ -e "$var/restore-began" ] && ! done_before restore once; then forget etcd nodes haproxy repository supabase verify backups; fi
 }
 
 # lock_old: the locks last as long as this process, whose children do not inherit the pipe of a coprocess.

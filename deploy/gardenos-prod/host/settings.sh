@@ -26,6 +26,22 @@ application_database() {
     if [ "${#others[@]}" -eq 1 ]; then printf '%s' "${others[0]}"; else echo postgres; fi
 }
 
+# old_cron_database: prints the old database that has pg_cron, if there is one.
+old_cron_database() {
+    local database
+    while IFS= read -r database <&3; do
+        old_sql "$database" "select current_database() from pg_extension where extname = 'pg_cron'"
+    done 3< <(old_databases)
+}
+
+# name_ssh_host: developers' machines connect to the name that they use for ssh, and verify it.
+name_ssh_host() {
+    local names
+    names=$(setting EXTRA_CERT_NAMES)
+    [[ $PUBLIC_HOST =~ ^[A-Za-z0-9._-]+$ && ,$(setting PUBLIC_HOST),${names// /}, != *,$PUBLIC_HOST,* ]] || return 0
+    change EXTRA_CERT_NAMES "${names:+$names,}$PUBLIC_HOST"
+}
+
 # choose_parts: removes Supabase's profiles for --without-supabase, and restores them in a later run without it.
 choose_parts() {
     local theirs='supabase|auth|rest|realtime|storage|meta|studio|gateway|tls' profiles chosen others
@@ -90,7 +106,7 @@ first_settings() {
 }
 
 step_settings() {
-    local n pair
+    local n pair cron
     umask 077
     if [ "$MODE" = recover ]; then
         unpack_secrets
@@ -104,6 +120,11 @@ step_settings() {
     choose_parts
     public_ports
     if [ -z "$(setting POSTGRES_DB)" ]; then change POSTGRES_DB "$(application_database)"; fi
+    if moving && [ -z "$(setting CRON_DATABASE)" ]; then
+        cron=$(old_cron_database)
+        [ "${cron:-$(cron_database)}" = "$(cron_database)" ] || change CRON_DATABASE "$cron"
+    fi
+    name_ssh_host
     for pair in $(other_ports); do change "${pair%%=*}" "${pair#*=}"; done
     # The old server keeps its port, so the nodes may need other host ports.
     if [ -z "$(setting POSTGRES_1_PORT)" ] && ss -Hltn '( sport = :5432 or sport = :5433 or sport = :5434 )' | grep -q . && ! docker ps --format '{{.Names}}' | grep -q gardenos-postgres; then

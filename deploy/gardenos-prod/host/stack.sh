@@ -19,7 +19,8 @@ keep_private() {
 
 # ---- the cluster -------------------------------------------------------------------------------------------
 
-# Recreates a cluster that an earlier run began to fill. It holds only a copy of the old data.
+# Recreates a cluster that an earlier run began to fill. It holds only a copy of the old data, unless it was rolled back;
+# the operator has then been asked.
 start_over_if_half_filled() {
     local n project
     [ -e "$var/restore-began" ] || return 0
@@ -29,7 +30,8 @@ start_over_if_half_filled() {
     compose down --remove-orphans >/dev/null 2>&1 </dev/null
     for n in 1 2 3; do docker volume rm -f "${project}_postgres-$n-data" "${project}_etcd-$n-data" >/dev/null; done
     docker volume rm -f "${project}_backups" >/dev/null
-    rm -f "$var/restore-began"
+    date_released_dump
+    rm -f "$var/restore-began" "$var/rolled-back" "$stack"/runtime/postgres-[123]/50-restore.yml
 }
 
 new_repository() {
@@ -43,6 +45,8 @@ step_etcd() {
     local n services=()
     start_over_if_half_filled
     if [ -z "$(docker volume ls -q --filter "name=^$(setting COMPOSE_PROJECT_NAME)_postgres-[123]-data")" ]; then
+        [ "$MODE" = recover ] || ! in_use ||
+            die "the nodes' volumes are gone, and an empty database must not replace them: start etcd, and run /opt/gardenos-prod/scripts/restore-cluster on the server"
         touch "$var/staged"
         [ "$MODE" = recover ] || new_repository
     fi
@@ -59,7 +63,8 @@ step_etcd() {
 # The nodes of a stack that is in use are replaced one at a time.
 step_nodes() {
     local existing=(--no-recreate)
-    ! staged || existing=()
+    # A node would only log why it does not create the database.
+    if staged; then existing=() && logged "Compose cannot create the nodes" compose up --no-start --no-deps postgres-1 && repository_info '' >/dev/null; fi
     up "${existing[@]}" postgres-1 postgres-2 postgres-3
     until_true 180 "one leader, two standbys that stream" whole
     staged || "$stack/scripts/upgrade-nodes" 2>&1 </dev/null | sed 's/^==> //; s/^/    /'
@@ -80,10 +85,21 @@ step_haproxy() {
     docker run --rm -v "$stack/runtime/haproxy:/etc/gardenos/haproxy:ro" -v "$stack/certs/haproxy:/etc/gardenos/certs:ro" \
         "$(setting HAPROXY_IMAGE)" -c </dev/null >"$var/haproxy.log" 2>&1 || { cat "$var/haproxy.log" >&2 && die "HAProxy rejects its configuration"; }
     up haproxy
+    ! profile pgbouncer || up pgbouncer
     # Containers that were not replaced read their changed files.
     staged || { until_true 60 "port 5000 takes writes" writable >/dev/null && "$stack/scripts/reload" </dev/null | sed 's/^==>/   /'; }
     until_true 60 "port 5000 takes writes" writable
     published "$(setting_or DATABASE_PORT 5000)" || die "port $(setting_or DATABASE_PORT 5000) is not published on $(listens_on BIND_DATABASE)"
+}
+
+# While the old database is still writable. Later, the same failure would end a long outage.
+step_repository() {
+    moving || { say "done before" && return; }
+    if started storage && [ -z "$(setting STORAGE_S3_ENDPOINT)" ]; then create_storage_volume; fi
+    logged "the new cluster cannot be backed up" "$stack/scripts/backup" full
+    logged "a backup of the new cluster cannot be restored" "$stack/scripts/restore-drill"
+    say "a backup can be made and restored"
+    logged "Storage's bucket is not ready" "$stack/scripts/repair-files" --check
 }
 
 # ---- Supabase ----------------------------------------------------------------------------------------------
@@ -138,13 +154,17 @@ seen_by_readers() { [ "$(through 5001 postgres 'select pg_is_in_recovery(), coun
 leads_else() { whole && [ "$(leader_container)" != "$1" ]; }
 
 step_verify() {
-    local before n
+    local before n limit
     until_true 60 "port 5000 takes writes" writable >/dev/null
     through 5000 postgres 'drop table if exists public.gardenos_deploy_check; create table public.gardenos_deploy_check(n int); insert into public.gardenos_deploy_check values (1)'
     until_true 20 "a row written through 5000 is read through 5001" seen_by_readers
     through 5000 postgres 'drop table public.gardenos_deploy_check'
     for n in 1 2 3; do wait_until 30 rest "$n" /health || die "the REST API of node $n does not respond"; done
     say "the REST API responds on all three nodes"
+    for n in 1 2 3; do
+        limit=$(connection_limit "$n")
+        [ "$limit" -ge "$(setting_or MAX_CONNECTIONS 200)" ] || die "node $n accepts only $limit connections, fewer than MAX_CONNECTIONS"
+    done
     verify_supabase
     wait_whole 60
     before=$(leader_container)
@@ -166,6 +186,31 @@ step_backups() {
 
 # ---- publishing --------------------------------------------------------------------------------------------
 
+timers=(gardenos-{backup@full,backup@diff,certificates,restore-drill,watch}.timer)
+
+# works CONTAINER: a service without a health check only has to run, or to have ended without an error.
+works() {
+    case $(docker inspect -f '{{.State.Status}} {{.State.ExitCode}} {{if .State.Health}}{{.State.Health.Status}}{{end}}' "$1") in
+        'running 0 ' | 'running 0 healthy' | 'exited 0 '*) ;;
+        *) return 1 ;;
+    esac
+}
+
+# Starts or updates every enabled service except etcd and the nodes, which are replaced one at a time. Monitoring and the
+# owner's services may publish ports and write, so they wait for the cutover.
+start_other_services() {
+    local containers service name
+    logged "Compose cannot start the enabled services" compose up -d --no-recreate
+    containers=$(docker ps --filter "label=com.docker.compose.project=$(setting COMPOSE_PROJECT_NAME)" --format '{{.Label "com.docker.compose.service"}} {{.Names}}')
+    compose config --services >"$var/services" </dev/null
+    while read -r service name; do
+        if [[ $service == etcd-[123] || $service == postgres-[123] ]] || ! grep -qxF "$service" "$var/services"; then continue; fi
+        up "$service"
+        wait_until 180 works "$name" || die "$service is not healthy; on the server, run /opt/gardenos-prod/scripts/compose logs $service"
+    done <<<"$containers"
+    say "all enabled services run"
+}
+
 # Moves the ports to their configured addresses. Compose replaces only the containers whose address changes.
 step_publish() {
     local supabase
@@ -185,11 +230,12 @@ step_publish() {
     if [ -d /run/systemd/system ]; then
         cp "$stack"/systemd/* /etc/systemd/system/
         systemctl daemon-reload
-        systemctl enable --now --quiet gardenos-backup@full.timer gardenos-backup@diff.timer gardenos-certificates.timer gardenos-restore-drill.timer gardenos-watch.timer
+        systemctl enable --now --quiet "${timers[@]}"
         say "installed timers for backups, alerts, certificates and restore drills"
     else
         say "systemd is not available: schedule 'scripts/watch backup full' daily and 'scripts/watch' hourly another way"
     fi
+    start_other_services
     rm -f "$var/secrets.tar" "$var/recover-from"
 }
 
@@ -230,30 +276,4 @@ where_things_are() {
     if [ -n "$(part_address auth)" ] && [ -z "$(setting SMTP_HOST)" ]; then
         say "mail                   disabled: addresses are not verified and passwords cannot be reset; set SMTP_HOST"
     fi
-}
-
-# ---- rollback ----------------------------------------------------------------------------------------------
-
-# Stops the new stack, keeping its volumes and settings, and makes the old database writable.
-rollback() {
-    local name n=0 database
-    if done_before cutover once; then
-        # Data written since the cutover exists only in the new cluster.
-        name=$(leader_container) || [ "$YES" = yes ] || die "the new cluster has no leader, so data written since the cutover cannot be saved; use --yes to roll back anyway"
-        if [ -n "$name" ]; then
-            mkdir -p "$var/after-cutover"
-            while IFS= read -r database <&3; do
-                n=$((n + 1))
-                docker exec "$name" pg_dump -U postgres -Fc -d "$database" </dev/null >"$var/after-cutover/$n.dump"
-            done 3<"$var/final/databases"
-            say "dumped the new cluster to $var/after-cutover"
-        fi
-    fi
-    if [ "$WITHOUT_OLD" = no ]; then
-        release_old
-        until_true 10 "the old database accepts writes" old_accepts_writes
-    fi
-    if [ -e "$settings" ]; then compose down --remove-orphans >/dev/null 2>&1 </dev/null || die "Compose cannot stop the new stack"; fi
-    forget restore supabase verify backups cutover publish etcd nodes haproxy
-    say "the new stack is stopped; its volumes, settings and dumps are kept"
 }

@@ -37,6 +37,7 @@ key() {
         backup | recover | cutover) echo once ;;
         # The copy of a rehearsal was made without locks, and has been written to.
         restore) if [ "$MODE" = rehearse ]; then echo rehearsal; else echo once; fi ;;
+        repository) grep -sE '^(BACKUP|STORAGE)_(TYPE|S3_)' "$settings" | digest ;;
         backups) grep -sE '^BACKUP_(TYPE|S3_(ENDPOINT|BUCKET|PATH))=' "$settings" | digest ;;
         docker) echo installed-with-python ;;
         images) (grep -sE '^(\w+_IMAGE|BUILD_ARGUMENTS|COMPOSE_PROFILES)=' "$settings"; cat "$var/tree" "$var/images"; echo "$WITHOUT_SUPABASE") 2>/dev/null | digest ;;

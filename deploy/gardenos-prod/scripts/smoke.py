@@ -25,7 +25,10 @@ import websocket
 
 TABLE = "gardenos_smoke"
 BUCKET = "gardenos-smoke"
-EMAIL = "gardenos-smoke@example.com"
+# An application's triggers may keep the address of a deleted user, so each user gets another.
+EMAIL = "gardenos-smoke{}@example.com"
+# The SQLSTATEs with which an application's own rules reject a user: bad data, constraints, RAISE.
+OWN_RULES = ("22", "23", "P0")
 PNG = base64.b64decode("iVBORw0KGgoAAAANSUhEUgAAAAgAAAAICAIAAABLbSncAAAADElEQVR4nGNgGB4AAADIAAGtQHYiAAAAAElFTkSuQmCC")
 REQUEST_TIMEOUT_S = 15
 # Realtime does not repeat every subscription that has failed, so each attempt uses a new connection.
@@ -128,9 +131,14 @@ class Smoke:
                             "where relnamespace = 'auth'::regnamespace and not tgisinternal and tgenabled <> 'D'")
         if triggers and not self.options.fire_triggers:
             return f"lists users; signing in is not tested, because a new user would fire your triggers ({triggers})"
-        self.remove_user()
-        login = {"email": EMAIL, "password": secrets.token_hex(16) + "aA1!"}
-        self.request("POST", "/auth/v1/admin/users", {**login, "email_confirm": True})
+        login = {"email": EMAIL.format("-" + secrets.token_hex(4)), "password": secrets.token_hex(16) + "aA1!"}
+        try:
+            self.request("POST", "/auth/v1/admin/users", {**login, "email_confirm": True})
+        except Failure:
+            if not triggers or not (rejection := self.rejection(login["email"])):
+                raise
+            expect(rejection.startswith(OWN_RULES), f"your triggers ({triggers}) cannot create a user: {rejection}")
+            return f"lists users; signing in is not tested, because your triggers need more than an address ({rejection})"
         try:
             session = self.request("POST", "/auth/v1/token?grant_type=password", login, os.environ["ANON_KEY"])
         except Failure as error:
@@ -140,9 +148,27 @@ class Smoke:
         self.token = session["access_token"]
         return "creates a user, who signs in"
 
+    def rejection(self, email: str) -> str:
+        """Auth hides why the database rejects a new user. Returns the SQLSTATE and the message, or nothing if it does not."""
+        try:
+            self.sql(f"""\\set VERBOSITY verbose
+                begin;
+                set local session authorization supabase_auth_admin;
+                set local search_path = auth;
+                insert into auth.users(id, email, raw_user_meta_data) values ('{uuid.uuid4()}', '{email}', '{{}}');
+                rollback;""")
+        except Failure as error:
+            return str(error).partition("ERROR:")[2].strip().partition("\n")[0]
+        return ""
+
     def remove_user(self) -> None:
-        for user in self.sql(f"select id from auth.users where email = '{EMAIL}'").split():
-            self.request("DELETE", f"/auth/v1/admin/users/{user}")
+        for user in self.sql(f"select id from auth.users where email like '{EMAIL.format('%')}'").split():
+            try:
+                self.request("DELETE", f"/auth/v1/admin/users/{user}")
+            except Failure:
+                # The application's rows may refer to the user, and the data is only a copy.
+                if not self.options.fire_triggers:
+                    raise
 
     def rest(self) -> str:
         path, row = f"/rest/v1/{TABLE}", {"id": str(uuid.uuid4()), "author": self.user}
@@ -185,10 +211,9 @@ class Smoke:
 
     def check_overwrite(self, path: str) -> None:
         """The delay of deletions depends on Storage's internals, which another version may change."""
-        risk = "so a change of leader during an overwrite can destroy the file"
         if os.environ["STORAGE_S3_ENDPOINT"]:
-            print(f"    warning: deletions in S3 are not delayed, {risk}; enable the bucket's versioning", flush=True)
             return
+        risk = "so a change of leader during an overwrite can destroy the file"
         version = self.sql(f"select version from storage.objects where bucket_id = '{BUCKET}'")
         self.request("POST", path, PNG, headers={"Content-Type": "image/png", "x-upsert": "true"})
         script = 'cd "$FILE_STORAGE_BACKEND_PATH" && grep -rqsF "$0" deletions && find "$GLOBAL_S3_BUCKET/$TENANT_ID/$1" -type f | grep -qF "$0"'
