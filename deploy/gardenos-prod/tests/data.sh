@@ -102,6 +102,9 @@ restored() {
     mkdir -p "$var"
     [ "$(application_database)" = crm ] || die "Supabase's services do not use the database that has Auth's users"
     [ "$(LEAVE_OUT='' missing_extensions 'uuid-ossp plpgsql pgcrypto pg_stat_statements')" = citext ] || die "an extension that the new servers lack is not noticed"
+    # From version 17 on, PostgreSQL cannot refresh a view whose function relies on the search path.
+    [ "$copy" = later ] || old_sql crm "set search_path = public; create table deals as select 3 as amount;
+        create function total() returns bigint language plpgsql as 'begin return sum(amount) from deals; end'; create materialized view totals as select total()"
     dump_old "$var/final" >"$work/dump.log"
     ! grep -x _supabase "$var/final/databases" || die "the database of analytics cannot be left out"
     old_sql crm "create schema cron; create table cron.job as select 7 as jobid, 'select masks.http_post()' as command"
@@ -136,6 +139,7 @@ restored() {
         "not exists (select from pg_extension where extname = 'citext')"; do
         [ "$(in_new crm "select $right")" = t ] || die "false in the new database: $right"
     done
+    [ "$copy" = later ] || [ "$(in_new crm 'table totals')" = 3 ] || die "a materialized view is not refreshed"
     operators_are_not_replaced
     # The clients that use this database next write to a new table.
     in_new crm 'grant usage on schema public to anon; alter default privileges in schema public grant all on tables to anon, authenticated;

@@ -14,6 +14,9 @@ failure_checks() {
     names_wrong_architecture
     ignores_unfinished_uploads
     copies_service_settings
+    certifies_ssh_host
+    finds_cron_elsewhere
+    asks_before_deleting_a_used_cluster
     echo "    a failed deployment unlocks the old database first, and errors name their cause"
 }
 
@@ -56,6 +59,26 @@ replaces_sources() {
     reports 'sources: new.rs.' on_mock_host 'BUILD=yes MODE=deploy; mkdir -p "$received" "$base/proto"; cd "$received"
         mkdir -p "${sources[@]}" deploy/{gardenos-prod,monitoring,Dockerfile,docker}; touch "$base/proto/deleted.rs" proto/new.rs
         install_files; echo "sources: $(find "$base/proto" -type f -mtime 0 -printf %f)."'
+}
+
+certifies_ssh_host() {
+    reports 'EXTRA_CERT_NAMES=db.example.org,192.0.2.7.' on_mock_host 'printf "%s\n" PUBLIC_HOST=crm.example.org EXTRA_CERT_NAMES=db.example.org >"$settings"
+        PUBLIC_HOST=192.0.2.7; name_ssh_host; name_ssh_host; echo "$(tail -n 1 "$settings")."'
+}
+
+finds_cron_elsewhere() {
+    reports 'cron.database_name=postgres' on_mock_host 'printf "%s\n" POSTGRES_DB=crm CRON_DATABASE=postgres >"$settings"
+        image=node; docker() { echo "$*" >&2; }; start_scratch'
+}
+
+asks_before_deleting_a_used_cluster() {
+    local host='MODE=deploy WITHOUT_OLD=no; touch "$var/restore-began"; show() { check_rolled_back; echo "bad=$bad"; }'
+    reports bad=0 on_mock_host "$host; ASK=no YES=no; show"
+    reports bad=1 on_mock_host "$host"'; ASK=no YES=no; echo dump >"$var/rolled-back"; show'
+    reports bad=1 on_mock_host "$host"'; ASK=no YES=no; mkdir "$var/after-cutover"; show'
+    reports bad=1 on_mock_host "$host"'; ASK=no YES=yes; touch "$var/rolled-back"; show'
+    reports bad=1 on_mock_host "$host"'; ASK=no YES=yes WITHOUT_OLD=yes; echo dump >"$var/rolled-back"; show'
+    reports 'its dump stays in dump' on_mock_host "$host"'; ASK=yes YES=no; echo dump >"$var/rolled-back"; show'
 }
 
 names_wrong_architecture() {

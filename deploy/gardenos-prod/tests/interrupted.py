@@ -4,6 +4,7 @@
     interrupted.py STACK SOCKET
 """
 
+import base64
 import json
 import os
 import pathlib
@@ -34,10 +35,10 @@ def call(method: str, path: str, body: object = None, token: str = key) -> tuple
         return error.code, None
 
 
-def with_lost_commit(table: str, path: str, body: object) -> int:
+def with_lost_commit(table: str, path: str, body: object, method: str = "POST") -> int:
     sql(f"""create function vanish() returns trigger language plpgsql as 'begin perform pg_terminate_backend(pg_backend_pid()), pg_sleep(9); end';
         create constraint trigger vanish after insert or update on {table} initially deferred for each row execute function vanish()""")
-    status, _ = call("POST", path, body)
+    status, _ = call(method, path, body)
     sql(f"drop trigger vanish on {table}; drop function vanish")
     return status
 
@@ -47,6 +48,9 @@ def check_auth() -> Iterator[str]:
     call("GET", "/auth/v1/user", token=session["access_token"])
     if not sql("select pid from pg_stat_activity where usename = 'supabase_auth_admin'"):
         yield "Auth keeps no connection, so it opens five for each request"
+    sql("select pg_terminate_backend(pid, 5000) from pg_stat_activity where usename = 'supabase_auth_admin'")
+    if (status := call("GET", "/auth/v1/user", token=session["access_token"])[0]) != 200:
+        yield f"getUser() on a lost connection returns {status}, which leads to the login page"
     if (status := with_lost_commit("auth.refresh_tokens", "/auth/v1/token?grant_type=refresh_token", session)) != 503:
         yield f"a refresh without the database returns {status}, which signs the user out"
 
@@ -78,6 +82,31 @@ def check_files() -> Iterator[str]:
             yield f"beside {case} database, the clean-up leaves {found}"
 
 
-if wrong := [*check_auth(), *check_files()]:
+def check_resumable() -> Iterator[str]:
+    """After an error, a client asks for the offset. If that is the file's size, it reports success."""
+    metadata = ",".join(f"{name} {base64.b64encode(value).decode()}" for name, value in (("bucketName", b"drafts"), ("objectName", b"large")))
+    start = urllib.request.Request(os.environ["GATEWAY"] + "/storage/v1/upload/resumable", b"", {"apikey": key, "Upload-Metadata": metadata})
+    with urllib.request.urlopen(start, timeout=60) as response:
+        upload = response.headers["Location"]
+    failure = with_lost_commit("storage.objects", upload, "content", "PATCH")
+    try:
+        urllib.request.urlopen(urllib.request.Request(os.environ["GATEWAY"] + upload, headers={"apikey": key}, method="HEAD"), timeout=60).close()
+        yield "a resumable upload without a row is reported as complete"
+    except urllib.error.HTTPError as error:
+        if (failure, error.code) != (500, 404):
+            yield f"a failed resumable upload returns {failure}, and then {error.code}"
+
+
+def check_refusal() -> Iterator[str]:
+    def serves_next_request(*options: str) -> bool:
+        return subprocess.run(["node", *options, stack / "tests/refused-upload.cjs"], check=False, timeout=120).returncode == 0
+
+    if serves_next_request():
+        yield "the imitation of a refused upload lacks Storage's fault"
+    if not serves_next_request(f"--require={stack}/runtime/storage/discard-bodies.cjs"):
+        yield "a refused upload makes the next request hang"
+
+
+if wrong := [*check_auth(), *check_files(), *check_resumable(), *check_refusal()]:
     sys.exit("\n".join(wrong))
 print("    a lost commit costs no file and no session; beside a current, restored or empty database, only deleted files are purged")

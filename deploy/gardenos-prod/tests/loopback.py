@@ -84,6 +84,8 @@ def on_loopback(text, directory, prefix, services):
         return f"{match[1]}{address}"
 
     text = re.sub(r"bind \S*:(\d+)", lambda match: f"bind 127.0.0.1:{port(prefix + match[1])}", text)
+    # HAProxy's connections to itself.
+    text = re.sub(r"(later 127.0.0.1:|addr 127.0.0.1 port )(840[56])", lambda match: f"{match[1]}{port(prefix + match[2])}", text)
     # The backends of the gateway and the front.
     text = re.sub(r"(setenv GARDENOS_[A-Z]+ )([a-z]+):\d+", service, text)
     text = re.sub(r"(server gateway )(gateway):\d+", service, text)

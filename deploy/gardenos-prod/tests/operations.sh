@@ -119,6 +119,17 @@ replaces_nothing() {
     compose ps -q | sort | cmp -s - "$work/containers" || { cat "$work/repeated.log" && die "'$*' replaces a container"; }
 }
 
+more_connections() {
+    local port
+    settings_are MAX_CONNECTIONS=300
+    start_writer
+    quietly "$stack/scripts/upgrade-nodes"
+    finish_writer 5
+    for port in 5432 5433 5434; do [ "$(sql "$port" 'show max_connections')" = 300 ] || die "MAX_CONNECTIONS is not in force on port $port"; done
+    none_lost
+    settings_are MAX_CONNECTIONS=200
+}
+
 replace_node() {
     local standby=1
     [ "$(leader)" != 1 ] || standby=2

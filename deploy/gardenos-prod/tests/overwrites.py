@@ -1,21 +1,27 @@
 #!/usr/bin/python3
 """Eight clients overwrite files until SIGTERM. Prints how many uploads succeeded and failed, and how many files were lost.
 
-    overwrites.py GATEWAY SERVICE_KEY
+    overwrites.py GATEWAY SERVICE_KEY PAUSE_S
 
-After a failed upload, a client continues with a new name, because another overwrite would hide the loss.
+After a failed upload, a client continues with a new name, because another overwrite would hide the loss. A file is lost
+if it cannot be downloaded within a minute of that failure, or at the end.
 """
 
 import concurrent.futures
 import http.client
 import json
+import random
 import signal
 import sys
 import threading
+import time
 import urllib.request
 import uuid
 
 stop = threading.Event()
+PATIENCE_S = 60
+watchers = concurrent.futures.ThreadPoolExecutor(256)
+waits: dict[str, concurrent.futures.Future[float]] = {}
 
 
 def works(name: str, content: bytes | None = None) -> bool:
@@ -27,12 +33,24 @@ def works(name: str, content: bytes | None = None) -> bool:
         return False
 
 
+def wait_for(name: str) -> float:
+    """Returns the seconds until the file can be downloaded, or infinity."""
+    began = time.monotonic()
+    while not works(name):
+        if time.monotonic() - began > PATIENCE_S:
+            return float("inf")
+        time.sleep(1)
+    return time.monotonic() - began
+
+
 def client() -> list[tuple[str, bool]]:
     uploads, name = [], str(uuid.uuid4())
-    # The pause keeps all clients together below the gateway's limit.
-    while not stop.wait(0.09):
+    # A pause of 0.09 s keeps all clients together below the gateway's limit.
+    while not stop.wait(random.uniform(1, 1.3) * float(sys.argv[3])):
         uploads.append((name, works(name, name.encode())))
         if not uploads[-1][1]:
+            if (name, True) in uploads:
+                waits[name] = watchers.submit(wait_for, name)
             name = str(uuid.uuid4())
             stop.wait(0.5)
     return uploads
@@ -43,5 +61,7 @@ with concurrent.futures.ThreadPoolExecutor(8) as pool:
     clients = [pool.submit(client) for _ in range(8)]
     results = [upload for running in clients for upload in running.result()]
 stored = [name for name, succeeded in results if succeeded]
-lost = [name for name in set(stored) if not any(works(name) for _ in range(3))]
-print(json.dumps({"uploads": len(stored), "failed": len(results) - len(stored), "files": len(set(stored)), "lost": len(lost)}))
+seconds = {name: wait.result() for name, wait in waits.items()}
+lost = [name for name in set(stored) if seconds.get(name, 0) > PATIENCE_S or not any(works(name) for _ in range(3))]
+print(json.dumps({"uploads": len(stored), "failed": len(results) - len(stored), "files": len(set(stored)), "lost": len(lost),
+                  "longest_wait_s": round(min(max(seconds.values(), default=0), PATIENCE_S), 1)}))

@@ -23,8 +23,9 @@ backups() {
     [ "$(sql 5000 'select count(*) from ledger')" = "$rows" ] || die "the row count differs from that at the target time"
     [ "$(sql 5000 'select * from pitr')" = kept ] || die "the data differs from that at the target time"
     none_lost
+    quietly "$stack/scripts/restore-cluster" --finish --yes
     # A node that has lost everything comes back from the repository, not from the primary.
-    "$stack/scripts/backup" full >>"$work/backup.log" 2>&1
+    [ "$(leader)" != 3 ] || wait_for 180 "node 3 is a standby" switched_from gardenos-postgres-3-prod
     compose rm -sf postgres-3 >/dev/null 2>&1
     docker volume rm gardenos-test_postgres-3-data >/dev/null
     compose up -d --no-deps postgres-3 >/dev/null 2>&1
@@ -73,7 +74,7 @@ settings_are() {
     "$stack/scripts/configure" >/dev/null
 }
 
-in_volume() { docker run --rm --volume gardenos-test_backups:/volume --entrypoint find gardenos/postgres:15 /volume -type f | sort; }
+in_volume() { docker run --rm --user 0 --volume gardenos-test_backups:/volume --entrypoint find gardenos/postgres:15 /volume -type f | sort; }
 
 # Failed and overdue backups reach a mail server, and stop the heartbeat.
 alerts() {

@@ -85,10 +85,10 @@ def with_nodes(text, name_server_port):
     return re.sub(r"stats socket .*", "", text)
 
 
-def destination():
+def destination(number="5000"):
     """Returns the name of the node that a new connection reaches, or None."""
     time.sleep(0.05)
-    with contextlib.suppress(ConnectionError), socket.create_connection(("127.0.0.1", port("5000")), timeout=30) as connection:
+    with contextlib.suppress(ConnectionError), socket.create_connection(("127.0.0.1", port(number)), timeout=30) as connection:
         connection.sendall(SSL_REQUEST)
         return connection.recv(64).decode() or None
     return None
@@ -144,7 +144,9 @@ def check(first, second, third):
         sys.exit("slow TLS handshakes of a healthy primary close port 5000")
     first.primary = False
     settles_on(None, "a former primary gets new connections")
-    second.primary = True
+    threading.Timer(1, setattr, (second, "primary", True)).start()
+    if destination("5010") != second.name:
+        sys.exit("a service's connection does not wait for the next primary")
     settles_on(second.name, "port 5000 does not follow a switchover")
     second.handshake_delay = 600
     settles_on(None, "a frozen primary gets new connections")
@@ -158,7 +160,7 @@ def main():
     nodes = [Node(number) for number in (1, 2, 3)]
     name_server_port = name_server(nodes)
     with tempfile.TemporaryDirectory() as directory:
-        for file in (stack / "runtime/haproxy").glob("*.cfg"):
+        for file in (stack / "runtime/haproxy").iterdir():
             (pathlib.Path(directory) / file.name).write_text(with_nodes(file.read_text(), name_server_port))
         with haproxy(directory):
             check(*nodes)

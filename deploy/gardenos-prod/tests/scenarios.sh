@@ -131,6 +131,10 @@ recovery() {
     service_key=$(host_setting SERVICE_ROLE_KEY)
     api /storage/v1/object/pictures/saved.txt -d saved >/dev/null
     succeeds inside /opt/gardenos-prod/scripts/backup diff
+    # Only an archive of version 0.4.0 has this file.
+    api /storage/v1/object/pictures/released.txt -d released >/dev/null
+    git -C "$project" archive 0fb6b141 deploy/gardenos-prod/scripts | inside sh -c 'mkdir /tmp/released && tar -C /tmp/released -x'
+    succeeds inside env GARDENOS_ENV=/opt/gardenos-prod/.env.production /tmp/released/deploy/gardenos-prod/scripts/backup-files full
     # After the last backup: these changes are only in the WAL archive, and the file is nowhere.
     api /storage/v1/object/pictures/unsaved.txt -d unsaved >/dev/null
     api /auth/v1/admin/users -d "$login" >/dev/null
@@ -155,6 +159,7 @@ recovery() {
     [[ $(inside cat /var/lib/gardenos/lost-files) =~ ^pictures/unsaved.txt/[0-9a-f-]+$ ]] || die "the lost file is not the one that is reported"
     [ "$(database_host=localhost new_sql 5000 crm 'select (select count(*) from sales.customers), count(*) from sales.writes')" = "20000|$writes" ] || die "rows are missing"
     [ "$(api /storage/v1/object/pictures/saved.txt)" = saved ] || die "a saved file is missing"
+    [ "$(api /storage/v1/object/pictures/released.txt)" = released ] || die "a file that version 0.4.0 has saved is missing"
     api '/auth/v1/token?grant_type=password' -d "$login" >/dev/null || die "a user cannot log in"
     old_users_go_on
     bucket_is_kept

@@ -23,7 +23,10 @@ supabase_up() {
 supabase() {
     local service
     supabase_up
-    # Compose must also work without scripts/compose.
+    # Compose must also work without scripts/compose, and through a link such as /opt/gardenos-prod.
+    ln -sfn "$stack" "$work/link"
+    # shellcheck disable=SC2016 # for the inner shell
+    replaces_nothing bash -c 'cd "$0" && "${GARDENOS_COMPOSE:-docker-compose}" up -d' "$work/link"
     (cd "$stack" && "${GARDENOS_COMPOSE:-docker-compose}" ps) | grep -c '(healthy)' | sed 's/$/ healthy containers in docker-compose ps/; s/^/    /'
     (cd "$stack" && "${GARDENOS_COMPOSE:-docker-compose}" logs rest) | grep -q 'stands in for rest' || die "docker-compose logs shows nothing"
     for service in "${services[@]}"; do
@@ -53,9 +56,24 @@ smoke() {
     sql 5000 "create function welcome() returns trigger language plpgsql as 'begin raise exception ''fired''; end';
         create trigger welcome after insert on auth.users for each row execute function welcome()"
     "$stack/scripts/smoke" | grep 'would fire your triggers (welcome)' || die "the smoke test fires the application's triggers"
-    sql 5000 'drop trigger welcome on auth.users'
+    own_triggers
     [ -z "$(sql 5000 "select email from auth.users where email ~ 'smoke' union select id from storage.buckets where id ~ 'smoke'
         union select tablename from pg_tables where tablename ~ 'smoke'")" ] || die "the smoke test leaves data behind"
+}
+
+welcome_does() { sql 5000 "create or replace function welcome() returns trigger language plpgsql security definer as 'begin $1; return new; end'"; }
+
+# Usual triggers of applications, as a rehearsal meets them.
+own_triggers() {
+    "$stack/scripts/smoke" --fire-triggers | grep 'need more than an address (P0001: fired)' || die "the application's own rule fails the smoke test"
+    welcome_does 'perform net.http_post()'
+    smoke_names_only auth --fire-triggers --wait 5 || die "a trigger that cannot work is not reported"
+    grep 'schema "net" does not exist' "$work/smoke.log"
+    sql 5000 'create table profiles(id uuid references auth.users, email text unique)'
+    welcome_does 'insert into public.profiles values (new.id, new.email)'
+    for _ in 1 2; do "$stack/scripts/smoke" --fire-triggers | grep 'who signs in' || die "a profile that refers to its user fails the smoke test"; done
+    sql 5000 'drop trigger welcome on auth.users; drop table profiles'
+    quietly "$stack/scripts/smoke"
 }
 
 in_database() { sql 5000 "$1"; }

@@ -5,7 +5,7 @@ SHELL ["/bin/bash", "-o", "pipefail", "-ec"]
 # What the compose file's health checks call: curl, wget, node.
 # hadolint ignore=DL3008
 RUN apt-get update; \
-    apt-get install -y --no-install-recommends curl nodejs python3 python3-psycopg2 wget; \
+    apt-get install -y --no-install-recommends curl nodejs python3 python3-boto3 python3-psycopg2 wget; \
     rm -rf /var/lib/apt/lists/*
 COPY *.py /usr/local/lib/stand-in/
 # Programs of the real images that commands and health checks name.

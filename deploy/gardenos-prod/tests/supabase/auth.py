@@ -37,7 +37,9 @@ class Auth(Service):
         if not self.public.endswith("/auth/v1"):
             sys.exit("API_EXTERNAL_URL does not lead to Auth")
         self.confirmed = env["GOTRUE_MAILER_AUTOCONFIRM"] == "true"
-        self.database = Database(need("GOTRUE_DB_DATABASE_URL"), idle_max=int(env.get("GOTRUE_DB_MAX_IDLE_POOL_SIZE", "0")))
+        # Auth uses an idle connection without a check, and waits for a new one for as long as it takes.
+        self.database = Database(need("GOTRUE_DB_DATABASE_URL"), again=False, idle_max=int(env.get("GOTRUE_DB_MAX_IDLE_POOL_SIZE", "0")),
+                                 idle_s=int(env.get("GOTRUE_DB_CONN_MAX_IDLE_TIME", "300s").removesuffix("s")), connect_timeout=0)
 
     def refuses(self):
         if env.get("GOTRUE_RATE_LIMIT_HEADER") != "X-Real-IP":
@@ -52,7 +54,7 @@ class Auth(Service):
         self.database.run("create table if not exists auth.users(id uuid primary key default gen_random_uuid())")
         self.database.run("alter table auth.users add column if not exists email text, add column if not exists encrypted_password text, "
                           "add column if not exists email_confirmed_at timestamptz, add column if not exists created_at timestamptz default now(), "
-                          "add column if not exists confirmation_token text")
+                          "add column if not exists confirmation_token text, add column if not exists raw_user_meta_data jsonb")
         self.database.run("create table if not exists auth.refresh_tokens(id bigserial primary key, token text unique, user_id text)")
 
     def answer(self, request):
@@ -73,8 +75,8 @@ class Auth(Service):
             return refused(422, "user_already_exists", "User already registered")
         password = crypt.crypt(wanted["password"], crypt.mksalt(crypt.METHOD_BLOWFISH, rounds=16))
         proof = secrets.token_hex(28)
-        [row] = self.database.run(f"insert into auth.users(id, email, encrypted_password, email_confirmed_at, confirmation_token, created_at) "
-                                  f"values (%s, %s, %s, case when %s then now() end, %s, now()) returning {self.columns}",
+        [row] = self.database.run(f"insert into auth.users(id, email, encrypted_password, email_confirmed_at, confirmation_token, created_at, "
+                                  f"raw_user_meta_data) values (%s, %s, %s, case when %s then now() end, %s, now(), '{{}}') returning {self.columns}",
                                   str(uuid.uuid4()), wanted["email"], password, confirmed, proof)
         if by_admin:
             return Answer(200, shown(row))

@@ -11,6 +11,7 @@ import json
 import os
 import sys
 import threading
+import time
 import urllib.parse
 from collections.abc import Iterator
 
@@ -76,20 +77,26 @@ def encoded(data):
 
 class Database:
     """A connection pool. `again` retries on a new connection, to imitate services that validate connections before
-    use."""
+    use. A connection that has been idle for `idle_s` is not used again."""
 
-    def __init__(self, dsn, again=True, idle_max=20, **more):
-        self.dsn, self.again, self.idle_max, self.more = dsn, again, idle_max, more
+    def __init__(self, dsn, again=True, idle_max=20, idle_s=float("inf"), connect_timeout=3, **more):
+        self.dsn, self.again, self.idle_max, self.idle_s = dsn, again, idle_max, idle_s
+        self.more = more | {"connect_timeout": connect_timeout}
+        # Connections, with the time of their last use.
         self.idle = []
         self.lock = threading.Lock()
 
     def connect(self):
-        return psycopg2.connect(self.dsn, connect_timeout=3, **self.more)
+        return psycopg2.connect(self.dsn, **self.more)
+
+    def reuse(self) -> psycopg2.extensions.connection | None:
+        with self.lock:
+            self.idle = [entry for entry in self.idle if time.monotonic() - entry[1] < self.idle_s]
+            return self.idle.pop()[0] if self.idle else None
 
     def run(self, statement, *arguments, before=()):
         """Runs `before` and the statement in one transaction, and returns the statement's rows."""
-        with self.lock:
-            connection = self.idle.pop() if self.idle else None
+        connection = self.reuse()
         if connection and self.again:
             with contextlib.suppress(psycopg2.OperationalError, psycopg2.InterfaceError):
                 return self._run(connection, statement, arguments, before)
@@ -106,14 +113,12 @@ class Database:
     @contextlib.contextmanager
     def transaction(self, connection: psycopg2.extensions.connection | None = None) -> Iterator[psycopg2.extensions.cursor]:
         """Commits at the end of the block, and never retries."""
-        with self.lock:
-            connection = connection or (self.idle.pop() if self.idle else None)
-        connection = connection or self.connect()
+        connection = connection or self.reuse() or self.connect()
         with connection, connection.cursor() as cursor:
             yield cursor
         with self.lock:
             if len(self.idle) < self.idle_max:
-                self.idle.append(connection)
+                self.idle.append((connection, time.monotonic()))
 
 
 # ---- HTTP --------------------------------------------------------------------------------------------------

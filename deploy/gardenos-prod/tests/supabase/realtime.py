@@ -14,6 +14,8 @@ import psycopg2
 from common import Answer, Database, Service, claims, env, need
 
 slot = "supabase_realtime_replication_slot"
+# After this long without a database, the process that reads changes ends. Joined channels do not subscribe again.
+GIVE_UP_S = 70
 
 
 class Socket:
@@ -58,7 +60,7 @@ class Realtime(Service):
         self.secret = need("API_JWT_SECRET")
         self.database = Database("", host=env["DB_HOST"], port=env["DB_PORT"], user=env["DB_USER"], dbname=env["DB_NAME"],
                                  password=need("DB_PASSWORD"), sslmode="disable")
-        # (socket, topic) -> the subscriber's role and requested changes.
+        # (socket, topic) -> the subscriber's role, the requested changes, and when it joined.
         self.joined = {}
 
     def start(self):
@@ -111,7 +113,7 @@ class Realtime(Service):
             for at, change in enumerate(wanted):
                 change["id"] = 1000 + at
             if who:
-                self.joined[socket, topic] = who["role"], wanted
+                self.joined[socket, topic] = who["role"], wanted, time.monotonic()
                 answer["response"] = {"postgres_changes": wanted}
             else:
                 answer = {"status": "error", "response": {"reason": "JwtSignatureError: Failed to validate JWT signature"}}
@@ -137,7 +139,7 @@ class Realtime(Service):
     def listen(self):
         """Polls a temporary slot, so changes are missed while disconnected. Like the real driver, it reconnects at once
         and backs off after each failed attempt."""
-        pause = 1.0
+        pause, lost_at = 1.0, time.monotonic()
         while True:
             try:
                 connection = self.database.connect()
@@ -147,12 +149,20 @@ class Realtime(Service):
                 time.sleep(pause)
                 continue
             pause = 1.0
+            if time.monotonic() - lost_at > GIVE_UP_S:
+                self.forget_subscriptions(lost_at + GIVE_UP_S)
             try:
                 with contextlib.closing(connection):
                     self.read_changes(connection)
             except psycopg2.Error as error:
                 print(f"changes: {error}", file=sys.stderr, flush=True)
+                lost_at = time.monotonic()
                 time.sleep(random.uniform(0.1, 0.3))
+
+    def forget_subscriptions(self, before: float) -> None:
+        for _, wanted, since in list(self.joined.values()):
+            if since < before:
+                wanted.clear()
 
     def read_changes(self, connection):
         connection.autocommit = True
@@ -180,7 +190,7 @@ class Realtime(Service):
                 "columns": [{"name": column["name"], "type": column["type"]} for column in columns],
                 "record": {column["name"]: column["value"] for column in columns},
                 "old_record": {column["name"]: column["value"] for column in change.get("identity", [])}}
-        for (socket, topic), (role, wanted) in list(self.joined.items()):
+        for (socket, topic), (role, wanted, _) in list(self.joined.items()):
             ids = [one["id"] for one in wanted if one["event"] in ("*", kind) and one.get("schema", "public") == change["schema"] and
                    one.get("table") in (None, "", "*", change["table"])]
             cursor.execute("select has_table_privilege(%s, format('%%I.%%I', %s::text, %s::text), 'select')", [role, change["schema"], change["table"]])

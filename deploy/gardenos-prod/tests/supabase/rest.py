@@ -3,7 +3,10 @@
 import json
 import re
 import sys
+import threading
+import time
 
+import psycopg2
 from common import Answer, Database, Service, claims, env, value_or_file
 from psycopg2 import sql
 
@@ -21,7 +24,8 @@ class Rest(Service):
     def __init__(self):
         self.secret = value_or_file("PGRST_JWT_SECRET")
         # PostgREST detects a lost connection only when it uses it, and returns an error.
-        self.database = Database(value_or_file("PGRST_DB_URI"), again=False)
+        self.database = Database(value_or_file("PGRST_DB_URI"), again=False, connect_timeout=0)
+        self.reloading, self.has_cache = threading.Lock(), True
         self.schemas = env["PGRST_DB_SCHEMAS"].split(",")
         if int(env["PGRST_ADMIN_SERVER_PORT"]) != self.admin_port:
             sys.exit("this stand-in has its admin server on another port")
@@ -42,7 +46,11 @@ class Rest(Service):
         self.database.run("select 1", before=[("set local role " + env["PGRST_DB_ANON_ROLE"],)])
 
     def answer(self, request):
-        if request.path in ("/ready", "/live"):
+        if request.path == "/live":
+            return Answer(200)
+        if not self.has_cache:
+            return Answer(503, {"code": "PGRST002", "message": "Could not query the database for the schema cache. Retrying.", "details": None, "hint": None})
+        if request.path == "/ready":
             return Answer(200 if self.healthy() else 503)
         who = {"role": env["PGRST_DB_ANON_ROLE"]}
         if request.token():
@@ -94,8 +102,27 @@ class Rest(Service):
             values = [json.dumps(rows if isinstance(rows, list) else [rows])]
         return sql.SQL("with t as ({} returning *) select coalesce(json_agg(t), '[]') from t").format(change), values
 
+    def reload(self) -> None:
+        """The first 503 reloads the schema cache. After a failure there is none until a retry succeeds."""
+        if not self.reloading.acquire(blocking=False):
+            return
+        pause = 1
+        while True:
+            self.database.idle.clear()
+            try:
+                self.database.run("select 1")
+                break
+            except psycopg2.Error:
+                self.has_cache = False
+                time.sleep(pause)
+                pause = min(2 * pause, 32)
+        self.has_cache = True
+        self.reloading.release()
+
     def failed(self, error):
         code = getattr(error, "pgcode", None)
+        if code in (None, "57P01"):
+            threading.Thread(target=self.reload, daemon=True).start()
         if code is None:
             code, message = ("PGRST000", "Database connection error. Retrying the connection.") if "connection to server" in str(error) else \
                 ("PGRST001", "Database client error. Retrying the connection.")

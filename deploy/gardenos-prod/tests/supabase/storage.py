@@ -1,7 +1,9 @@
 """Stands in for Storage: buckets and objects in the database, and files in the real service's directory layout."""
 
+import base64
 import email.parser
 import email.policy
+import json
 import os
 import subprocess
 import sys
@@ -10,11 +12,46 @@ import urllib.request
 import uuid
 
 import psycopg2
-from common import Answer, Database, Service, address, claims, env, mapped, need
+from common import (
+    Answer,
+    Database,
+    Request,
+    Service,
+    address,
+    claims,
+    env,
+    mapped,
+    need,
+)
 
 
-class Remover:
-    """Deletes files as Storage does, through Node's fs/promises.rm, so that NODE_OPTIONS applies."""
+class Bucket:
+    """Files in S3."""
+
+    def __init__(self) -> None:
+        # Only the container has this library.
+        import boto3.session
+
+        self.name = env["STORAGE_S3_BUCKET"]
+        self.client = boto3.session.Session().client("s3", endpoint_url=env["STORAGE_S3_ENDPOINT"], region_name=env["REGION"])
+
+    def write(self, key: str, content: bytes, kind: str) -> None:
+        self.client.put_object(Bucket=self.name, Key=key, Body=content, ContentType=kind)
+
+    def read(self, key: str) -> Answer:
+        try:
+            found = self.client.get_object(Bucket=self.name, Key=key)
+        except self.client.exceptions.ClientError:
+            return missing("Object")
+        return Answer(200, found["Body"].read(), {"Content-Type": found["ContentType"]})
+
+    def remove(self, key: str) -> None:
+        for name in (key, f"{key}.info"):
+            self.client.delete_object(Bucket=self.name, Key=name)
+
+
+class Volume:
+    """Files on the disk. They are deleted as in Storage, through Node's fs/promises.rm, so that NODE_OPTIONS applies."""
 
     SCRIPT = """require('node:readline').createInterface({ input: process.stdin }).on('line', (path) =>
         require('node:fs/promises').rm(path, { recursive: true, force: true }).then(() => console.log()))"""
@@ -23,7 +60,21 @@ class Remover:
         self.node = subprocess.Popen(["node", "-e", self.SCRIPT], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         self.lock = threading.Lock()
 
-    def __call__(self, path: str) -> None:
+    def write(self, path: str, content: bytes, kind: str) -> None:
+        os.makedirs(os.path.dirname(path), exist_ok=True)
+        with open(path, "wb") as file:
+            file.write(content)
+        os.setxattr(path, "user.supabase.content-type", kind.encode())
+
+    def read(self, path: str) -> Answer:
+        try:
+            kind = os.getxattr(path, "user.supabase.content-type").decode()
+        except OSError:
+            kind = "application/octet-stream"
+        with open(path, "rb") as file:
+            return Answer(200, file.read(), {"Content-Type": kind})
+
+    def remove(self, path: str) -> None:
         with self.lock:
             for name in (path, f"{path}.info"):
                 print(name, file=self.node.stdin, flush=True)
@@ -51,7 +102,7 @@ class Storage(Service):
         self.database = Database(need("DATABASE_URL"))
 
     def start(self):
-        self.remove = Remover()
+        self.files = Bucket() if self.in_bucket else Volume()
         # Like a migration, keep the tables of an older version.
         self.database.run("create table if not exists storage.buckets(id text primary key, name text not null, public boolean default false)")
         self.database.run("create table if not exists storage.objects(id uuid primary key default gen_random_uuid(), bucket_id text references storage.buckets, "
@@ -76,6 +127,8 @@ class Storage(Service):
             return refused(403, "Unauthorized", "Invalid Compact JWS")
         if request.path.strip("/") == "bucket":
             return self.buckets(request, who)
+        if request.path.startswith("/upload/resumable"):
+            return self.resumable(request)
         if request.method == "DELETE" and who["role"] == "service_role":
             return self.delete(request)
         if image := mapped("/render/image/authenticated/{bucket}/{*name}", request.path):
@@ -96,7 +149,7 @@ class Storage(Service):
             return Answer(200, {"message": "Successfully deleted"})
         rows = self.database.run("delete from storage.objects where bucket_id = %s and name = any (%s) returning name, version", bucket, request.json()["prefixes"])
         for name, version in rows:
-            self.remove(self.path({"bucket": bucket, "name": name}, version))
+            self.files.remove(self.path({"bucket": bucket, "name": name}, version))
         return Answer(200, [{"name": name} for name, _ in rows])
 
     def buckets(self, request, who):
@@ -124,17 +177,34 @@ class Storage(Service):
         known = self.database.run("select 1 from storage.objects where bucket_id = %s and name = %s", place["bucket"], place["name"])
         if known and not again:
             return refused(409, "Duplicate", "The resource already exists")
-        path = self.path(place, version)
-        os.makedirs(os.path.dirname(path), exist_ok=True)
-        with open(path, "wb") as file:
-            file.write(content)
-        os.setxattr(path, "user.supabase.content-type", kind.encode())
-        try:
-            self.replace(place, who.get("sub"), version)
-        except psycopg2.Error:
-            self.remove(path)
-            raise
+        self.files.write(self.path(place, version), content, kind)
+        self.complete(place, who.get("sub"), version)
         return Answer(200, {"Key": f"{place['bucket']}/{place['name']}", "Id": version})
+
+    def resumable(self, request: Request) -> Answer:
+        """The tus protocol on the volume, for a file in one piece. PATH.json describes the upload."""
+        if request.method == "POST":
+            given = {key: base64.b64decode(value).decode() for key, value in map(str.split, request.headers["Upload-Metadata"].split(","))}
+            place, version = {"bucket": given["bucketName"], "name": given["objectName"]}, str(uuid.uuid4())
+            self.files.write(self.path(place, version) + ".json", b'"resumable"', "application/json")
+            name = base64.urlsafe_b64encode(json.dumps([place, version]).encode()).decode()
+            return Answer(201, {}, {"Location": f"/storage/v1/upload/resumable/{name}"})
+        place, version = json.loads(base64.urlsafe_b64decode(request.path.rpartition("/")[2]))
+        path = self.path(place, version)
+        if not os.path.exists(path + ".json"):
+            return Answer(404)
+        if request.method == "PATCH":
+            self.files.write(path, request.body, "application/octet-stream")
+            self.complete(place, None, version)
+        return Answer(204, None, {"Upload-Offset": str(os.path.getsize(path))})
+
+    def complete(self, place: dict[str, str], owner: str | None, version: str) -> None:
+        """Like Storage, deletes the new version if its row seems not to be committed."""
+        try:
+            self.replace(place, owner, version)
+        except psycopg2.Error:
+            self.files.remove(self.path(place, version))
+            raise
 
     def replace(self, place: dict[str, str], owner: str | None, version: str) -> None:
         """Like Storage, deletes the previous version before the commit."""
@@ -145,23 +215,18 @@ class Storage(Service):
             cursor.execute("insert into storage.objects(bucket_id, name, owner_id, version) values (%s, %s, %s, %s) "
                            "on conflict (bucket_id, name) do update set version = excluded.version", (*key, owner, version))
             if previous:
-                self.remove(self.path(place, previous[0]))
+                self.files.remove(self.path(place, previous[0]))
 
     def send(self, place, who=None):
         """The database has the current version, and the file has the content type."""
         rows = self.database.run("select version, owner_id from storage.objects where bucket_id = %s and name = %s", place["bucket"], place["name"])
         if not rows or who and who["role"] != "service_role" and rows[0][1] != who.get("sub"):
             return missing("Object")
-        path = self.path(place, rows[0][0])
-        try:
-            kind = os.getxattr(path, "user.supabase.content-type").decode()
-        except OSError:
-            kind = "application/octet-stream"
-        with open(path, "rb") as file:
-            return Answer(200, file.read(), {"Content-Type": kind})
+        return self.files.read(self.path(place, rows[0][0]))
 
     def path(self, place, version):
-        return os.path.join(env["FILE_STORAGE_BACKEND_PATH"], env["GLOBAL_S3_BUCKET"], env["TENANT_ID"], place["bucket"], place["name"], version)
+        key = os.path.join(env["TENANT_ID"], place["bucket"], place["name"], version)
+        return key if self.in_bucket else os.path.join(env["FILE_STORAGE_BACKEND_PATH"], env["GLOBAL_S3_BUCKET"], key)
 
     def failed(self, error):
         return refused(500, "DatabaseError" if "psycopg2" in type(error).__module__ else "InternalError", str(error).strip())
