@@ -121,8 +121,11 @@ pub fn findings(local: &LocalConfig, options: ValidateOptions) -> Findings {
     let mut found = checker.found;
     match effective {
         Ok((config, notes)) => {
-            found.remarks.extend(notes);
             let is_new = !config.postgresql.data_dir.join("PG_VERSION").exists();
+            found.remarks.extend(match is_new {
+                true => notes,
+                false => mark_assumptions(local, notes),
+            });
             let problems = config.bootstrap.map(|section| section.problems);
             let problems = problems.unwrap_or_default();
             // Problems in `bootstrap` are only warnings if the data directory is initialized,
@@ -148,6 +151,17 @@ pub fn findings(local: &LocalConfig, options: ValidateOptions) -> Findings {
         }
     }
     found
+}
+
+/// Marks the notes that depend on `bootstrap.dcs`. An existing cluster has its settings in etcd, which is not read here.
+fn mark_assumptions(local: &LocalConfig, notes: Vec<String>) -> Vec<String> {
+    let certain = local.effective(&Map::new());
+    let certain = certain.map(|(_, notes)| notes).unwrap_or_default();
+    let mark = |note: String| match certain.contains(&note) {
+        true => note,
+        false => format!("{note} (if the cluster still has the settings of bootstrap.dcs)"),
+    };
+    notes.into_iter().map(mark).collect()
 }
 
 struct Checker<'a> {

@@ -19,6 +19,12 @@ fn lines(more: &str) -> Vec<String> {
 }
 
 fn problems(more: &str, startable: bool) -> Vec<String> {
+    let about_programs = |line: &String| line.starts_with("postgresql.bin_dir  does not contain");
+    let problems = found(more, startable).problems.into_iter();
+    problems.filter(|line| !about_programs(line)).collect()
+}
+
+fn found(more: &str, startable: bool) -> Findings {
     let mut doc = yaml::from_str(GOOD).expect("valid");
     if let (Value::Object(doc), Ok(Value::Object(more))) = (&mut doc, yaml::from_str(more)) {
         crate::merge::patch(doc, &more);
@@ -34,12 +40,7 @@ fn problems(more: &str, startable: bool) -> Vec<String> {
         print: false,
         startable,
     };
-    let about_programs = |line: &String| line.starts_with("postgresql.bin_dir  does not contain");
     findings(&local, options)
-        .problems
-        .into_iter()
-        .filter(|line| !about_programs(line))
-        .collect()
 }
 
 /// Test cases: a configuration change, followed by the lines that Patroni 4.1 prints for it.
@@ -229,4 +230,22 @@ fn the_user_who_can_write_the_data_directory_must_be_able_to_write_pgpass() {
     assert!(found(&open, closed).starts_with("postgresql.pgpass"));
     assert_eq!(found(&open, &open), "");
     assert_eq!(found(closed, closed), "", "this is not the agent's user");
+}
+
+#[test]
+fn initial_settings_are_not_taken_for_those_of_an_existing_cluster() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let more = format!(
+        "{{bootstrap: {{dcs: {{postgresql: {{parameters: {{max_connections: 150}}}}}}}},
+          postgresql: {{data_dir: '{}', parameters: {{max_connections: 200}}}}}}",
+        dir.path().display()
+    );
+    let remark = || {
+        let mut remarks = found(&more, false).remarks.into_iter();
+        let remark = remarks.find(|line| line.contains("150 applies"));
+        remark.expect("a remark")
+    };
+    assert!(!remark().contains("bootstrap.dcs"));
+    std::fs::write(dir.path().join("PG_VERSION"), "15\n").expect("written");
+    assert!(remark().contains("bootstrap.dcs"), "{}", remark());
 }
