@@ -3,13 +3,20 @@
 
 use crate::access::cluster::Chosen;
 use crate::access::progress::Progress;
-use crate::access::wait::{self, Site, number};
+use crate::access::session::{QUESTION_LIMIT, Session};
+use crate::access::wait::{self, Check, Site, number};
 use crate::error::{CtlResult, chain, says};
+use crate::output::console;
 use crate::say;
 use futures_util::future::join_all;
 use hyper::Method;
 use proto::core::seen::Checkpoints;
+use proto::dcs::MemberRecord;
+use serde_json::Value;
 use std::time::{Duration, Instant};
+
+/// How long the archive's backlog may fail to shrink before a restart begins anyway.
+const RESTART_LIMIT: Duration = Duration::from_secs(30);
 
 /// The preparation of one stop.
 pub struct Preparation<'a> {
@@ -132,13 +139,38 @@ impl Rounds {
 /// # Errors
 /// When the backlog has not shrunk for `limit`.
 pub async fn await_archiver(site: Site<'_>, limit: Duration) -> CtlResult<()> {
+    let report = async || Ok(site.leader("garden/archiver").await?.1);
+    until_archived(report, limit, |text| say!("{text}")).await
+}
+
+/// The same before a restart of the leader, which needs no etcd and may be the remedy for a stalled archiver. So this
+/// only warns, and delays the restart by [`RESTART_LIMIT`] at worst. Scripts read the standard output of `restart`.
+pub async fn await_archiver_of(session: &Session, leader: &MemberRecord) {
+    let endpoint = Some("garden/archiver");
+    let report = async || {
+        let request = session.request(leader, Method::GET, endpoint, None, QUESTION_LIMIT);
+        // The restart itself reports an agent that does not respond.
+        let response = request.await.ok();
+        Ok(response
+            .and_then(|response| response.json().ok())
+            .unwrap_or_default())
+    };
+    if let Err(err) = until_archived(report, RESTART_LIMIT, console::note).await {
+        console::note(&format!("the restart may take long: {}", chain(&err)));
+    }
+}
+
+async fn until_archived(
+    report: impl AsyncFn() -> Check<Value>,
+    limit: Duration,
+    print: fn(&str),
+) -> CtlResult<()> {
     let mut fewest = u64::MAX;
     // A busy primary often has one file in progress.
     while fewest > 1 {
         let has_shrunk = async || {
-            let (_, report) = site.leader("garden/archiver").await?;
             // An older agent does not report the number.
-            match number(&report, "/awaited_files").unwrap_or(0) {
+            match number(&report().await?, "/awaited_files").unwrap_or(0) {
                 files if files < fewest => Ok(files),
                 files => Err(format!("{files} WAL files wait")),
             }
@@ -150,7 +182,7 @@ pub async fn await_archiver(site: Site<'_>, limit: Duration) -> CtlResult<()> {
             )
         })?;
         if std::mem::replace(&mut fewest, files) == u64::MAX && files > 1 {
-            say!("Waiting until {files} WAL files are archived.");
+            print(&format!("Waiting until {files} WAL files are archived."));
         }
     }
     Ok(())

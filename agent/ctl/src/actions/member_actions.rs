@@ -2,6 +2,7 @@
 
 use crate::access::cluster::Cluster;
 use crate::access::order;
+use crate::access::preparation::await_archiver_of;
 use crate::access::progress::Progress;
 use crate::access::session::Session;
 use crate::actions::reinit_wait::wait_for_copies;
@@ -98,6 +99,9 @@ async fn restart_each(
         // --force replaces an existing schedule. Without --force, the agent refuses the request.
         if args.force.force && scheduled && record.scheduled_restart.is_some() {
             flush_one(session, (name, record), Quiet::WhenDone).await?;
+        }
+        if cluster.leader() == Some(name) && !scheduled && !args.now {
+            await_archiver_of(session, record).await;
         }
         let progress = Progress::start(format!("restarting {name}"));
         let asked = session.demand(name, record, Method::POST, "restart", Some(body.to_owned()));

@@ -4,6 +4,7 @@ use super::plan::{Step, Way};
 use super::successors::Successors;
 use super::wait::{self, Health};
 use crate::access::cluster::Cluster;
+use crate::access::preparation::await_archiver_of;
 use crate::access::progress::Progress;
 use crate::access::session::Session;
 use crate::args::Roll;
@@ -44,6 +45,11 @@ impl Run<'_> {
     /// Returns when the member is restarted and the cluster is healthy again.
     pub async fn carry_out(&mut self, step: &Step) -> CtlResult<()> {
         let name = &step.member;
+        if let (Way::InPlace(_), Some((_, leader))) = (&step.way, self.cluster.leader_member())
+            && !self.args.now
+        {
+            await_archiver_of(self.session, leader).await;
+        }
         let (now, record) = self.checked(&self.cluster, name).await?;
         let record = &record;
         let began = Instant::now();

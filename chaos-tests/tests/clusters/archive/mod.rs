@@ -5,7 +5,9 @@ mod commands;
 use crate::doctor::reports;
 use crate::verdicts::{parameters, prepared, shell, start};
 use anyhow::{Result, ensure};
+use chaos_tests::procedures::spawn_ctl;
 use chaos_tests::steps::{self, SETTLE_LIMIT};
+use chaos_tests::template::SCOPE;
 use chaos_tests::{Cluster, Fault, Member, Writer, checker, cluster_test, session, wait};
 use serde_json::json;
 use std::path::{Path, PathBuf};
@@ -269,4 +271,33 @@ async fn change_leaders(cluster: &Cluster, writer: &Writer, down: &Path) -> Resu
         }
     }
     Ok(())
+}
+
+/// A primary's shutdown waits for its archiver, and clients would wait with it.
+#[test]
+fn clients_keep_working_while_a_restart_waits_for_the_archive() {
+    cluster_test("archive_restart", async {
+        let (cluster, archive) = archiving(1)?;
+        start(&cluster).await?;
+        let leader = cluster.member(0)?;
+        let archiver = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'archiver'";
+        let archiver = leader.sql(archiver).await?;
+        shell(&leader.dir, &format!("kill -STOP {archiver}"))?;
+        let names = segments(leader, 3).await?;
+        let server = leader.postmaster();
+        let (mut command, output) = spawn_ctl(&cluster, &["restart", SCOPE, "--force"])?;
+        let printed = || std::fs::read_to_string(&output).unwrap_or_default();
+        wait::until("the wait for the archive", SETTLE_LIMIT, || async {
+            let waits = printed().contains("WAL files are archived");
+            let stops = leader.sql("SELECT 1").await.is_err();
+            (waits || stops).then_some(()).ok_or_else(printed)
+        })
+        .await?;
+        leader.sql("CREATE TABLE meanwhile ()").await?;
+        shell(&leader.dir, &format!("kill -CONT {archiver}"))?;
+        let status = command.wait(SETTLE_LIMIT);
+        ensure!(status.is_some_and(|s| s.success()), "{}", printed());
+        ensure!(leader.postmaster() != server, "{}", printed());
+        appear(&archive, &names).await
+    });
 }
