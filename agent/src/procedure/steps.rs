@@ -3,12 +3,15 @@
 use super::programs::Programs;
 use super::state::State;
 use super::{archive, config_files, directories, restore, review, survey, upgrade};
+use crate::postgres::pgdata::kept;
 use crate::postgres::{PgContext, connect};
 use anyhow::{Context, Result, bail, ensure};
+use garden_config::layout::Layout;
 use garden_config::{Loader, LocalConfig};
 use proto::dcs::ClusterView;
 use proto::procedure::{Goal, Procedure, Report, Stage, Step};
 use proto::wal::Lsn;
+use std::path::Path;
 
 const POSITION: &str = "SELECT (GREATEST(pg_catalog.pg_last_wal_receive_lsn(), pg_catalog.pg_last_wal_replay_lsn()) \
     - '0/0')::bigint, EXISTS (SELECT FROM pg_catalog.pg_stat_activity WHERE wait_event = 'RecoveryApplyDelay') \
@@ -156,6 +159,7 @@ async fn switch(programs: &Programs, procedure: &Procedure, state: &mut State) -
         }
     }
     directories::switch(state)?;
+    keep_log(programs, &state.old, &state.before(), &state.new);
     match procedure.stage {
         _ if !is_origin || !procedure.goal.is_upgrade() => Ok(()),
         // The leader switches before the commit, where a failure of the command still leads back.
@@ -179,6 +183,7 @@ async fn switch_back(
         config_files::save_for_clone(state, &state.old)?;
     }
     directories::switch_back(state, is_spoiled)?;
+    keep_log(programs, &state.new, &state.abandoned(), &state.old);
     if let Some(timeline) = procedure.abandoned.filter(|_| !upgrades) {
         restore::promote_above(&state.old.data_dir, timeline)?;
     }
@@ -194,6 +199,14 @@ async fn switch_back(
         );
     }
     Ok(report)
+}
+
+/// Clients wait meanwhile, so a failure only leaves the log in `aside`, where `--finish` names it.
+fn keep_log(programs: &Programs, from: &Layout, aside: &Path, to: &Layout) {
+    let pg = &programs.ctx.config().postgresql;
+    if let Err(err) = kept::keep_log(pg, &from.data_dir, aside, &to.data_dir) {
+        tracing::warn!(%err, "PostgreSQL's log stays in {}", aside.display());
+    }
 }
 
 /// Runs `garden.new_archive` for the data directory in force.

@@ -112,6 +112,33 @@ pub(crate) fn keep(pg: &PostgresConfig) -> io::Result<()> {
     move_all(dir, &kept, own, false)
 }
 
+/// Keeps the log for the data directory `to`, after a procedure has moved the data of `from` to `aside`.
+pub(crate) fn keep_log(
+    pg: &PostgresConfig,
+    from: &Path,
+    aside: &Path,
+    to: &Path,
+) -> io::Result<()> {
+    let kept = place(to);
+    // An unfinished clone has the log of its source.
+    let has_own =
+        !matches!(look(aside), DataDir::Unfinished(what) if what.kind() == LeftoverKind::Partial);
+    // Without a start in `from`, the log is still kept for that directory.
+    let sources = [
+        has_own.then(|| aside.to_owned()),
+        (from != to).then(|| place(from)),
+    ];
+    for source in sources.into_iter().flatten().filter(|dir| dir.exists()) {
+        let mut logs = names(&source)?;
+        logs.retain(|name| own_files::is_log(pg, name));
+        if !logs.is_empty() {
+            create(&kept)?;
+            move_all(&source, &kept, logs, false)?;
+        }
+    }
+    Ok(())
+}
+
 /// Creates a directory in `DATA_DIR.garden`, or that directory itself, durably.
 pub(super) fn create(dir: &Path) -> io::Result<()> {
     if dir.is_dir() {

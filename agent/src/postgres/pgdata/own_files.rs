@@ -31,7 +31,7 @@ fn is_data(name: &str) -> bool {
     DATA.split(' ').any(|known| known == name) || name.starts_with(".s.PGSQL")
 }
 
-/// Whether an entry of a data directory stays with the data.
+/// Whether a procedure does not copy this entry of a data directory. It moves the log instead.
 pub(crate) fn stays(name: &str) -> bool {
     is_data(name) || LOGS.contains(&name)
 }

@@ -87,10 +87,11 @@ fn the_operators_files_are_kept_and_finish_names_what_it_deletes() {
             "cd data && mkdir log && touch backup_nightly.sh && head -c 3M /dev/zero >dump",
         )?;
         let upgraded = cluster.ctl_ok(&UPGRADE).await?;
+        shell(leader, "touch data.before/notes")?;
         let printed = cluster.ctl_ok(&FINISH).await?;
-        shell(leader, "ls data/backup_nightly.sh data/dump")?;
+        shell(leader, "ls data/backup_nightly.sh data/dump data/log")?;
         ensure!(
-            printed.contains("data.before") && printed.contains("alone has log"),
+            printed.contains("data.before") && printed.contains("alone has notes"),
             "{printed}"
         );
         ensure!(

@@ -59,7 +59,7 @@ pub async fn order(leader: &Member) -> Result<String> {
     leader.sql("SELECT now()").await
 }
 
-/// Gives a member its own certificate, access rule and included file, all in the data directory.
+/// Gives a member its own certificate, access rule, included file and log, all in the data directory.
 pub async fn furnish(member: &Member, links_the_key: bool) -> Result<()> {
     let name = &member.name;
     certificate(&member.data_dir(), 90, name)?;
@@ -72,7 +72,8 @@ pub async fn furnish(member: &Member, links_the_key: bool) -> Result<()> {
         member,
         &format!(
             "cd data && cp server.key ../own.key && cp server.key {name}.key && {link} && echo \"application_name = '{name}'\" >pg_tuning.conf \
-         && echo \"include 'pg_tuning.conf'\" >>postgresql.base.conf && echo '{name} root postgres' >>pg_ident.conf"
+         && echo \"include 'pg_tuning.conf'\" >>postgresql.base.conf && echo '{name} root postgres' >>pg_ident.conf \
+         && mkdir log && echo {name} >log/old.log"
         ),
     )?;
     member
@@ -89,10 +90,10 @@ pub fn have_their_own_files(cluster: &Cluster) -> Result<()> {
             fs::read(dir.join("server.key"))? == fs::read(member.dir.join("own.key"))?,
             "{name} has another key"
         );
-        for file in ["pg_tuning.conf", "pg_ident.conf"] {
+        for file in ["pg_tuning.conf", "pg_ident.conf", "log/old.log"] {
             ensure!(
-                fs::read_to_string(dir.join(file))?.contains(name),
-                "{name} has another {file}"
+                fs::read_to_string(dir.join(file)).is_ok_and(|text| text.contains(name)),
+                "{name} has lost its {file}"
             );
         }
         for other in cluster.members() {
