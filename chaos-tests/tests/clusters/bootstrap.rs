@@ -130,3 +130,15 @@ fn restart_of_every_agent_and_server_keeps_the_cluster() {
         Ok(())
     });
 }
+
+/// As in a container with a read-only root.
+#[test]
+fn a_temporary_file_that_cannot_be_created_is_named() {
+    cluster_test("bootstrap_without_tmp", async {
+        let cluster = Builder::from_environment()?.members(1).prepare()?;
+        cluster.start_etcd().await?;
+        let member = cluster.member(0)?;
+        member.start_with([("TMPDIR".into(), "/nonexistent".into())].into())?;
+        member.logs("temporary file /nonexistent/").await
+    });
+}

@@ -3,6 +3,7 @@
 mod long {
     use crate::disks::{COUNT, ROWS, builder, shell, start_leader, until};
     use anyhow::{Result, ensure};
+    use chaos_tests::template::SCOPE;
     use chaos_tests::{Cluster, Member, cluster_test};
     use serde_json::{Value, json};
 
@@ -19,6 +20,25 @@ mod long {
         leader.stop_agent()?;
         shell(leader, "cp -a disk/data cold; rm cold/garden.*")?;
         Ok(cluster)
+    }
+
+    const OWN_FILES: [&str; 2] = ["server.key", "log/old.log"];
+
+    fn write_own_files(cluster: &Cluster) -> Result<()> {
+        cluster.members().iter().try_for_each(|member| {
+            let (name, files) = (&member.name, OWN_FILES.join(" "));
+            let script =
+                format!("cd disk/data; mkdir -p log; echo {name} | tee {files}; sync -f .");
+            shell(member, &script).map(drop)
+        })
+    }
+
+    fn has_its_own_files(member: &Member) -> Result<()> {
+        for file in OWN_FILES {
+            let owner = std::fs::read_to_string(member.data_dir().join(file))?;
+            ensure!(owner.trim() == member.name, "{file} is that of {owner}");
+        }
+        Ok(())
     }
 
     #[test]
@@ -66,13 +86,7 @@ mod long {
             start_leader(&cluster).await?;
             new.start()?;
             cluster.led_by(0).await?;
-            for member in cluster.members() {
-                let files = "cd disk/data; mkdir -p log; for f in server.key log/old.log";
-                shell(
-                    member,
-                    &format!("{files}; do echo {} >$f; done; sync -f .", member.name),
-                )?;
-            }
+            write_own_files(&cluster)?;
             chaos_tests::steps::diverge(&cluster, 0).await?;
             old.lose()?;
             until("a new leader", || {
@@ -86,11 +100,37 @@ mod long {
             }
             old.start()?;
             cluster.led_by(1).await?;
-            for file in ["server.key", "log/old.log"] {
-                let owner = std::fs::read_to_string(old.data_dir().join(file))?;
-                ensure!(owner == "node1\n", "{file} is that of {owner}");
-            }
-            Ok(())
+            has_its_own_files(old)
+        });
+    }
+
+    #[test]
+    fn a_members_own_files_outlast_a_cut_in_reinit() {
+        cluster_test("cut_in_reinit", async {
+            let cluster = builder(2)?.disks(true).prepare()?;
+            let standby = cluster.member(1)?;
+            let bin = cluster.binaries().postgres.display();
+            // The first copy is the member's initial one. The second stalls in an empty directory.
+            let script = format!(
+                "#!/bin/sh\nmkdir $0.used || ! mkdir $0.stalls || exec sleep 600\nexec {bin}/pg_basebackup \"$@\""
+            );
+            std::fs::write(standby.dir.join("script"), script)?;
+            shell(standby, "install script pg_basebackup")?;
+            let names = json!({"pg_basebackup": standby.dir.join("pg_basebackup")});
+            standby.edit(&json!({"postgresql": {"bin_name": names}}))?;
+            start_leader(&cluster).await?;
+            standby.start()?;
+            cluster.led_by(0).await?;
+            write_own_files(&cluster)?;
+            let reinit = ["reinit", SCOPE, &standby.name, "--force"];
+            cluster.ctl_ok(&reinit).await?;
+            let stalls = standby.dir.join("pg_basebackup.stalls");
+            until("the second copy", || stalls.exists()).await?;
+            ensure!(!standby.data_dir().join("PG_VERSION").exists());
+            standby.cut_power()?;
+            standby.start()?;
+            cluster.led_by(0).await?;
+            has_its_own_files(standby)
         });
     }
 
@@ -105,13 +145,7 @@ mod long {
             let fill = "cd disk/data/base; for size in 64M 1M 4K; do
                 while fallocate -l $size $(mktemp filler.XXXXXX); do :; done; done; ! mkdir ../../probe";
             shell(standby, fill)?;
-            let reinit = [
-                "reinit",
-                chaos_tests::template::SCOPE,
-                &standby.name,
-                "--force",
-                "--wait",
-            ];
+            let reinit = ["reinit", SCOPE, &standby.name, "--force", "--wait"];
             cluster.ctl_ok(&reinit).await?;
             standby.streams_from(leader.postgres_port).await?;
             ensure!(std::fs::read(standby.data_dir().join("server.key"))? == b"mine\n");

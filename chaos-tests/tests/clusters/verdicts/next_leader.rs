@@ -3,7 +3,7 @@
 use super::{ROLL, certificate, page_warns, parameters, prepared, prints, start};
 use crate::doctor::reports;
 use anyhow::ensure;
-use chaos_tests::cluster_test;
+use chaos_tests::{Member, cluster_test};
 use serde_json::json;
 
 #[test]
@@ -174,5 +174,29 @@ fn roll_passes_a_delayed_standby() {
         cluster.ctl_ok(&ROLL).await?;
         ensure!(leader.postmaster() != before);
         Ok(())
+    });
+}
+
+/// As when a container is recreated with a new secret, and nobody has run `ALTER ROLE`.
+#[test]
+fn explain_names_the_password_that_keeps_all_members_from_leading() {
+    cluster_test("changed_password", async {
+        let cluster = prepared(2, json!({}))?;
+        start(&cluster).await?;
+        let login = json!({"superuser": {"password": "of-the-new-secret"}});
+        for member in cluster.members().iter().rev() {
+            member.stop_agent()?;
+            member.edit(&json!({"postgresql": {"authentication": login}}))?;
+        }
+        cluster.members().iter().try_for_each(Member::start)?;
+        let advice = prints(&cluster, &["explain"], "PATRONI_SUPERUSER_PASSWORD").await?;
+        ensure!(!advice.contains("gardenctl failover"), "{advice}");
+        // The manual recommends the socket for containers, because it needs no password.
+        for member in cluster.members() {
+            member.stop_agent()?;
+            member.edit(&json!({"postgresql": {"use_unix_socket": true}}))?;
+        }
+        cluster.members().iter().try_for_each(Member::start)?;
+        prints(&cluster, &["list"], "| Leader").await.map(drop)
     });
 }
