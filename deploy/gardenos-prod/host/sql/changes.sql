@@ -20,8 +20,9 @@ changes(rank, sentence) as (
         (select string_agg(format('%s (trigger %I)', tgrelid::regclass, tgname), ', ') from pg_trigger where tgfoid = function and tgenabled <> 'D'), '') from broken
     union all select 3, format('the webhook %I on %s is disabled', tgname, tgrelid::regclass) from pg_trigger
         where tgfoid = to_regproc('supabase_functions.http_request') and not exists (select from pg_extension where extname = 'pg_net' and oid not in (select oid from gone))
-    union all select 4, format('the view %s is omitted', objid::regclass)
-        from (select classid, objid from lost except select classid, objid from members) views where classid = 'pg_class'::regclass
+    union all select 4, format('the %s %s is omitted', type, identity)
+        from (select classid, objid from lost except select classid, objid from members) dependents, pg_identify_object(classid, objid, 0)
+        where classid in ('pg_class'::regclass, 'pg_foreign_server'::regclass, 'pg_constraint'::regclass)
     union all select 5, format('the subscription %I is not moved', subname) from pg_subscription join pg_database d on d.oid = subdbid where datname = current_database()
     union all select 5, format('the replication slot %I is not moved', slot_name) from pg_replication_slots where database = current_database() and not temporary)
 select current_database() || ': ' || sentence from changes where sentence is not null order by rank, sentence;
