@@ -111,7 +111,7 @@ class Comparison:
         if self.old.get(extension, Fact()).needs:
             return "omitted by --leave-out", str(extension)
         if fact.needs:
-            return "omitted by --leave-out", re.sub(r"view column (.*)\..*", r"view \1", name)
+            return "omitted by --leave-out", re.sub(r"(view|foreign table) column (.*)\..*", r"\1 \2", name)
         if fact.part_of and not (in_both and fact.target):
             if old and fact.target:
                 return "privileges on objects that the new version does not have", str(key)
@@ -200,6 +200,9 @@ def report(comparison: Comparison, accepted_file: pathlib.Path, locked: bool) ->
             reasons[f"accepted in {accepted_file}"].add(str(key))
         else:
             defects.append(f"    {key}\n        old: {shown(key, old.get(key))}\n        new: {shown(key, new.get(key))}")
+            plain = key._replace(aspect="plain columns")
+            if key.aspect == "rows" and plain in old and old[plain] == new.get(plain):
+                defects[-1] += "\n        only generated columns differ: a restore computes them again, and a function of theirs may have changed"
     for reason, lines in sorted(reasons.items(), key=lambda item: (not item[0].startswith(LOSSES), item[0])):
         print(f"    intended difference: {reason}", *sorted(lines), sep="\n        ", flush=True)
     if defects:

@@ -10,6 +10,15 @@ select format($$select jsonb_build_object('database', current_database(), 'objec
         and not exists (select from pg_depend d where d.classid = 'pg_class'::regclass and d.objid = c.oid and d.deptype = 'e')
     order by nspname, relname
 \gexec
+-- A restore computes generated columns again, so their tables get a second checksum without them.
+select format($$select jsonb_build_object('database', current_database(), 'object', %L, 'aspect', 'plain columns',
+            'value', coalesce(sum(('x' || substr(md5(row(%s)::text), 1, 16))::bit(64)::bigint::numeric), 0)::text) from only %s$$,
+        'table ' || c.oid::regclass, string_agg(quote_ident(attname), ', ' order by attnum) filter (where attgenerated = ''), c.oid::regclass)
+    from pg_class c join pg_attribute on attrelid = c.oid
+    where relkind = 'r' and relpersistence <> 't' and attnum > 0 and not attisdropped
+        and not exists (select from pg_depend d where d.classid = 'pg_class'::regclass and d.objid = c.oid and d.deptype = 'e')
+    group by c.oid having bool_or(attgenerated <> '') order by 1
+\gexec
 -- A restore fills the holes of sparse large objects with zeros.
 select jsonb_build_object('database', current_database(), 'object', 'large objects', 'aspect', 'content',
         'value', (select count(*) from pg_largeobject_metadata) || ' with checksum '

@@ -109,9 +109,27 @@ create domain masks.method as text check (value in ('get', 'post'));
 create function masks.http_post() returns int language sql as 'select 1';
 alter extension pgjwt add domain masks.method;
 alter extension pgjwt add function masks.http_post;
+-- Like wrappers, it has the functions of a foreign data wrapper.
+create function masks.validate(text[], oid) returns void language plpgsql as 'begin end';
+alter extension pgjwt add function masks.validate;
+create foreign data wrapper payments validator masks.validate;
+create server "Payments" foreign data wrapper payments options (api_key 'of-the-provider');
+create user mapping for crm_owner server "Payments";
+create foreign table sales.payments(id text) server "Payments";
+create view sales.paid as select id from sales.payments;
+comment on foreign table sales.payments is 'at the provider';
+grant usage on foreign server "Payments" to crm_owner;
+grant select on sales.payments to crm_owner;
+-- Like the vault, it has a table to which one of the application's refers.
+create table masks.secrets(id int primary key);
+alter extension pgjwt add table masks.secrets;
+create table sales.logins(secret int references masks.secrets);
 create table sales.leads(n int);
 create function sales.announce() returns trigger language plpgsql as $$ begin perform masks.http_post(); return new; end $$;
 create trigger announce after insert on sales.leads for each row execute function sales.announce();
 -- PostgreSQL prints these differently after a restore, or in a later version.
 create table sales.notes(kind varchar(9) check (kind in ('call', 'visit')), n int check (n between 1 and 9 and n <> 5), json json);
+create function sales.label(n int) returns text language sql immutable as $$ select 'No. ' || n::text $$;
+create table sales.invoices(n int, label text generated always as (sales.label(n)) stored);
+insert into sales.invoices values (1);
 create view sales.calls as select kind, n from sales.notes where kind = 'call' union all select 'none', 0;
