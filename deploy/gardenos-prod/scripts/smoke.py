@@ -27,8 +27,10 @@ TABLE = "gardenos_smoke"
 BUCKET = "gardenos-smoke"
 # An application's triggers may keep the address of a deleted user, so each user gets another.
 EMAIL = "gardenos-smoke{}@example.com"
-# The SQLSTATEs with which an application's own rules reject a user: bad data, constraints, RAISE.
+# The SQLSTATEs with which an application's own rules reject a user or a file: bad data, constraints, RAISE.
 OWN_RULES = ("22", "23", "P0")
+# The role and the search path with which each service writes.
+SESSIONS = {"auth": ("supabase_auth_admin", "auth"), "storage": ("service_role", "storage, public, extensions")}
 PNG = base64.b64decode("iVBORw0KGgoAAAANSUhEUgAAAAgAAAAICAIAAABLbSncAAAADElEQVR4nGNgGB4AAADIAAGtQHYiAAAAAElFTkSuQmCC")
 REQUEST_TIMEOUT_S = 15
 # Realtime does not repeat every subscription that has failed, so each attempt uses a new connection.
@@ -68,6 +70,7 @@ class Smoke:
         self.table = f'"{self.schema}".{TABLE}'
         self.user = str(uuid.uuid4())
         self.token = signed_token(self.user)
+        self.has_image = False
 
     def sql(self, statements: str) -> str:
         """Bypasses the services, so that a broken service does not fail the test of another."""
@@ -125,17 +128,22 @@ class Smoke:
         self.rejected("returns 401", lambda: self.request("GET", "/auth/v1/health", headers={"apikey": "wrong"}), "a wrong API key is accepted")
         return "rejects a wrong API key"
 
+    def triggers(self, schema: str) -> str:
+        """The application's triggers on a service's tables. Storage has its own, with functions in its schema."""
+        return self.sql(f"""select string_agg(tgname, ', ') from pg_trigger join pg_class c on c.oid = tgrelid join pg_proc p on p.oid = tgfoid
+            where relnamespace = '{schema}'::regnamespace and not tgisinternal and tgenabled <> 'D' and pronamespace::regnamespace::text <> 'storage'""")
+
     def auth(self) -> str:
         self.request("GET", "/auth/v1/admin/users?per_page=1")
-        triggers = self.sql("select string_agg(tgname, ', ') from pg_trigger join pg_class c on c.oid = tgrelid "
-                            "where relnamespace = 'auth'::regnamespace and not tgisinternal and tgenabled <> 'D'")
+        triggers = self.triggers("auth")
         if triggers and not self.options.fire_triggers:
             return f"lists users; signing in is not tested, because a new user would fire your triggers ({triggers})"
         login = {"email": EMAIL.format("-" + secrets.token_hex(4)), "password": secrets.token_hex(16) + "aA1!"}
         try:
             self.request("POST", "/auth/v1/admin/users", {**login, "email_confirm": True})
         except Failure:
-            if not triggers or not (rejection := self.rejection(login["email"])):
+            row = f"users(id, email, raw_user_meta_data) values ('{uuid.uuid4()}', '{login['email']}', '{{}}')"
+            if not triggers or not (rejection := self.rejection("auth", row)):
                 raise
             expect(rejection.startswith(OWN_RULES), f"your triggers ({triggers}) cannot create a user: {rejection}")
             return f"lists users; signing in is not tested, because your triggers need more than an address ({rejection})"
@@ -148,14 +156,15 @@ class Smoke:
         self.token = session["access_token"]
         return "creates a user, who signs in"
 
-    def rejection(self, email: str) -> str:
-        """Auth hides why the database rejects a new user. Returns the SQLSTATE and the message, or nothing if it does not."""
+    def rejection(self, schema: str, row: str) -> str:
+        """The services hide why the database rejects a new row. Returns the SQLSTATE and the message, or nothing if it does not."""
+        role, search_path = SESSIONS[schema]
         try:
             self.sql(f"""\\set VERBOSITY verbose
                 begin;
-                set local session authorization supabase_auth_admin;
-                set local search_path = auth;
-                insert into auth.users(id, email, raw_user_meta_data) values ('{uuid.uuid4()}', '{email}', '{{}}');
+                set local session authorization {role};
+                set local search_path = {search_path};
+                insert into {row};
                 rollback;""")
         except Failure as error:
             return str(error).partition("ERROR:")[2].strip().partition("\n")[0]
@@ -201,13 +210,27 @@ class Smoke:
         raise Failure(f"no change arrives on the WebSocket; the last message was {last}")
 
     def storage(self) -> str:
+        return self.upload() + (self.old_file() if self.options.old_file else "")
+
+    def upload(self) -> str:
+        self.request("GET", "/storage/v1/bucket")
+        triggers = self.triggers("storage")
+        if triggers and not self.options.fire_triggers:
+            return f"lists buckets (uploading is not tested, because a file would fire your triggers: {triggers})"
         self.remove_bucket()
         path = f"/storage/v1/object/{BUCKET}/image.png"
         self.request("POST", "/storage/v1/bucket", {"id": BUCKET, "name": BUCKET})
-        self.request("POST", path, PNG, headers={"Content-Type": "image/png"})
+        try:
+            self.request("POST", path, PNG, headers={"Content-Type": "image/png"})
+        except Failure:
+            if not triggers or not (rejection := self.rejection("storage", f"objects(bucket_id, name) values ('{BUCKET}', 'other.png')")):
+                raise
+            expect(rejection.startswith(OWN_RULES), f"your triggers ({triggers}) cannot store a file: {rejection}")
+            return f"creates a bucket (uploading is not tested, because your triggers reject the test's file: {rejection})"
         expect(self.request("GET", path) == PNG, "the downloaded file differs from the uploaded file")
         self.check_overwrite(path)
-        return "uploads and downloads a file" + (self.old_file() if self.options.old_file else "")
+        self.has_image = True
+        return "uploads and downloads a file"
 
     def check_overwrite(self, path: str) -> None:
         """The delay of deletions depends on Storage's internals, which another version may change."""
@@ -237,6 +260,8 @@ class Smoke:
             self.request("DELETE", f"/storage/v1/bucket/{BUCKET}")
 
     def imgproxy(self) -> str:
+        if not self.has_image:
+            return "not tested without an uploaded image"
         expect(self.request("GET", f"/storage/v1/render/image/authenticated/{BUCKET}/image.png?width=4&height=4"), "the resized image is empty")
         return "resizes the uploaded image"
 

@@ -73,6 +73,11 @@ own_triggers() {
     welcome_does 'insert into public.profiles values (new.id, new.email)'
     for _ in 1 2; do "$stack/scripts/smoke" --fire-triggers | grep 'who signs in' || die "a profile that refers to its user fails the smoke test"; done
     sql 5000 'drop trigger welcome on auth.users; drop table profiles'
+    welcome_does "raise exception ''fired''"
+    sql 5000 'create trigger welcome after insert on storage.objects for each row execute function welcome()'
+    "$stack/scripts/smoke" | grep 'a file would fire your triggers: welcome' || die "the smoke test's file fires the application's triggers"
+    "$stack/scripts/smoke" --fire-triggers | grep "reject the test's file: P0001: fired" || die "the application's rule for files fails the smoke test"
+    sql 5000 'drop trigger welcome on storage.objects'
     quietly "$stack/scripts/smoke"
 }
 

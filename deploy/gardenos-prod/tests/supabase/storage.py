@@ -144,10 +144,13 @@ class Storage(Service):
 
     def delete(self, request):
         kind, bucket = request.path.strip("/").split("/")
+        # A trigger in Storage's real schema rejects other deletions.
+        allowed = [("set local storage.allow_delete_query = true",)]
         if kind == "bucket":
-            self.database.run("delete from storage.buckets where id = %s", bucket)
+            self.database.run("delete from storage.buckets where id = %s", bucket, before=allowed)
             return Answer(200, {"message": "Successfully deleted"})
-        rows = self.database.run("delete from storage.objects where bucket_id = %s and name = any (%s) returning name, version", bucket, request.json()["prefixes"])
+        rows = self.database.run("delete from storage.objects where bucket_id = %s and name = any (%s) returning name, version",
+                                 bucket, request.json()["prefixes"], before=allowed)
         for name, version in rows:
             self.files.remove(self.path({"bucket": bucket, "name": name}, version))
         return Answer(200, [{"name": name} for name, _ in rows])
