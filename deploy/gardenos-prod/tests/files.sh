@@ -5,17 +5,14 @@
 stored_versions() { docker exec gardenos-storage-prod find /var/lib/storage/gardenos/gardenos/letters -type f -printf '%f\n' | sort; }
 listed_versions() { sql 5000 "select version from storage.objects where bucket_id = 'letters'" | sort; }
 
-# overwrite_through_changes_of_leader [SECONDS PAUSE]: each leader stays for at least that long, and each client pauses
-# between its uploads.
 overwrite_through_changes_of_leader() {
     local round since old token
     token=$(user_token)
     /usr/bin/python3 "$stack/tests/users.py" http://localhost:8000 "$(secret ANON_KEY)" "$token" >"$work/client-users.json" 2>"$work/client-users.err" &
     clients["users"]=$!
-    /usr/bin/python3 "$stack/tests/overwrites.py" http://localhost:8000 "$(secret SERVICE_ROLE_KEY)" "${2:-0.09}" >"$work/client-files.json" 2>"$work/client-files.err" &
+    /usr/bin/python3 "$stack/tests/overwrites.py" http://localhost:8000 "$(secret SERVICE_ROLE_KEY)" >"$work/client-files.json" 2>"$work/client-files.err" &
     clients["files"]=$!
     for round in {1..11}; do
-        sleep "${1:-0}"
         old=$(container "postgres-$(leader)") since=$(listed_versions)
         wait_for 120 "files are overwritten" versions_differ_from "$since" >/dev/null
         if [ "$round" -le 10 ]; then
@@ -113,9 +110,9 @@ overwrites_s3() {
     in_bucket '?versioning=' -X PUT -H 'Content-Type: application/xml' \
         -d '<VersioningConfiguration xmlns="http://s3.amazonaws.com/doc/2006-03-01/"><Status>Enabled</Status></VersioningConfiguration>'
     "$stack/scripts/repair-files" --check
-    # Each change of leader begins the listing of the bucket again, and SeaweedFS needs seconds for a thousand versions.
-    overwrite_through_changes_of_leader 10 3
-    compose logs --no-color postgres-1 postgres-2 postgres-3 | grep -oP 'brought back \K\d+' | awk '{n += $1} END {print "    the new leaders brought back " n + 0 " files"}' || true
+    overwrite_through_changes_of_leader
+    compose logs --no-color postgres-1 postgres-2 postgres-3 | grep -oP 'brought back \K\d+' |
+        awk '{n += $1} END {print "    the new leaders brought back " n + 0 " files"}' || die "no change of leader has damaged a file, so the repair is not tested"
     quiet_changes_of_leader
     sql 5000 'create table chapters(name text)'
     quietly "$stack/scripts/backup" full

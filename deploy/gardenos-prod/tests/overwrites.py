@@ -1,7 +1,7 @@
 #!/usr/bin/python3
 """Eight clients overwrite files until SIGTERM. Prints how many uploads succeeded and failed, and how many files were lost.
 
-    overwrites.py GATEWAY SERVICE_KEY PAUSE_S
+    overwrites.py GATEWAY SERVICE_KEY
 
 After a failed upload, a client continues with a new name, because another overwrite would hide the loss. A file is lost
 if it cannot be downloaded within a minute of that failure, or at the end.
@@ -45,8 +45,8 @@ def wait_for(name: str) -> float:
 
 def client() -> list[tuple[str, bool]]:
     uploads, name = [], str(uuid.uuid4())
-    # A pause of 0.09 s keeps all clients together below the gateway's limit.
-    while not stop.wait(random.uniform(1, 1.3) * float(sys.argv[3])):
+    # The pause keeps all clients together below the gateway's limit.
+    while not stop.wait(random.uniform(0.09, 0.12)):
         uploads.append((name, works(name, name.encode())))
         if not uploads[-1][1]:
             if (name, True) in uploads:
