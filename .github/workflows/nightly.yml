@@ -52,6 +52,9 @@ jobs:
           # The upgrade tests build released versions from the history.
           fetch-depth: 0
       - run: git config --global --add safe.directory "$PWD" && rustup component add clippy rustfmt
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
       - run: ./deploy/test --long ${{ matrix.options }}
   containers:
     strategy:
@@ -82,6 +85,9 @@ jobs:
         with:
           fetch-depth: 0
       - run: git config --global --add safe.directory "$PWD" && apt-get update && apt-get install -y docker.io docker-compose
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
       - run: |
           dockerd >/tmp/dockerd.log 2>&1 &
           timeout 60 sh -c 'until docker info; do sleep 1; done'

@@ -30,6 +30,11 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$PWD" && rustup component add clippy rustfmt
+      - uses: mamba-org/setup-micromamba@v2
+        # The README's commands must work without it.
+        if: matrix.name != 'debian-13'
+        with:
+          init-shell: none
       - id: rust
         run: echo "version=$(rustc --version | cut -d ' ' -f 2)" >>"$GITHUB_OUTPUT"
       - uses: actions/cache@v4

@@ -55,12 +55,7 @@ SCRIPT
 data_checks() {
     local copy
     chmod 711 "$work"
-    # A copy, because the user postgres may be unable to reach the cache.
     later_programs=$(postgres_binaries 17)
-    if ! runuser -u postgres -- test -x "$later_programs/postgres"; then
-        cp -r "$later_programs/.." "$work/17"
-        later_programs=$work/17/bin
-    fi
     server old supabase_admin
     # A locally installed extension plays the part of the unpackaged one.
     sed 's/extension pgjwt/extension citext/; /^grant.*extensions\.sign/d; s/extensions\.sign(.*)/extensions.citext(true)/' \
@@ -157,9 +152,11 @@ cutover_ends_all_writes() {
     local holder input writer
     done_before() { true; }
     leader_container() { echo new; }
+    old_sql crm 'create schema cron; create table cron.job_run_details()'
     coproc hold
     holder=$! input=${COPROC[1]}
     read -r _ <&"${COPROC[0]}"
+    old_sql crm "set lock_timeout = '5s'; insert into cron.job_run_details default values" || die "pg_cron's launcher would wait for a lock, and never end"
     writes_as_postgrest &
     writer=$!
     wait_until 60 a_write_waits
@@ -170,6 +167,7 @@ cutover_ends_all_writes() {
     ! writes_as_postgrest || die "BEGIN READ WRITE commits after the cutover"
     release_old
     writes_as_postgrest || die "the rollback does not open the old database"
+    old_sql crm 'drop table cron.job_run_details; drop schema cron'
     echo "    between the cutover and a rollback, not even a superuser can write"
 }
 
@@ -187,6 +185,7 @@ damage_is_found() {
         ['crm: table public.salaries: privileges of anon']='grant select on salaries to anon'
         ['crm: sequence sales.writes_n_seq: position']="select setval('sales.writes_n_seq', 1)"
         ['crm: table sales.customers: rows']="update sales.customers set name = 'other' where id = 1"
+        ['crm: table sales.invoices: rows']="create or replace function sales.label(n int) returns text language sql immutable as 'select n::text'; update sales.invoices set n = n"
         ['crm: large objects: content']="select lo_put(oid, 0, 'x') from pg_largeobject_metadata"
         ['crm: trigger touch on sales.customers']='alter table sales.customers disable trigger touch'
     )
@@ -198,6 +197,7 @@ damage_is_found() {
     for name in "${!damage[@]}" 'postgres: table public.in_postgres: rows'; do
         grep -qxF "    $name" "$work/compare.log" || die "the comparison does not name $name"
     done
+    [ "$(grep -c 'only generated columns differ' "$work/compare.log")" = 1 ] || die "the comparison does not tell a generated column from other data"
     sed -n 's/^    \([^ ]\)/\1/p' "$work/compare.log" >"$stack/accepted-differences"
     compare_all new "$var/final" locked >/dev/null
     rm "$stack/accepted-differences"
