@@ -31,26 +31,50 @@ repository_info() {
     printf '%s\n' "$info"
 }
 
-# timelines_at PATH SECOND: prints each timeline that had begun by then, in ascending order, and `backup` or `history`
-# for the evidence. A repository lacks the history files from before it was used.
-timelines_at() {
-    local info histories
+# backups_before PATH SECOND: prints the last WAL file, the label, the last LSN and the end of each backup that had ended
+# before that second, oldest first.
+backups_before() {
+    local info
     info=$(repository_info "$1") || return
-    histories=$(in_repository "$1" repo-ls archive/gardenos --recurse --filter='\.history$' --output=json) || return
-    {
-        tr '}' '\n' <<<"$histories" | sed -n 's/.*\([0-9A-F]\{8\}\)\.history".*"time":\([0-9]*\).*/\1 \2 history/p'
-        grep -oP '"stop":"?\K([0-9A-F]{8}(?=[0-9A-F]{16}")|[0-9]+(?=}))' <<<"$info" | paste -d ' ' - - | sed 's/$/ backup/'
-    } | awk -v second="$2" '$2 <= second {print $1, $3}' | LC_ALL=C sort -k 1,1 -k 2,2r
+    { grep -oP '"(label|stop)":"?\K[^",}]+' <<<"$info" || true; } | paste -d ' ' - - - - | awk -v second="$2" '$4 < second'
+}
+
+# last_history PATH SECOND: prints the name of the highest history file that had been archived by then, and its path.
+last_history() {
+    in_repository "$1" repo-ls archive/gardenos --recurse --filter='\.history$' --output=json | tr '}' '\n' |
+        sed -n 's|.*"\([^"]*/\([0-9A-F]\{8\}\)\.history\)".*"time":\([0-9]*\).*|\2 \1 \3|p' |
+        awk -v second="$2" '$3 <= second {print $1, $2}' | LC_ALL=C sort | tail -n 1
+}
+
+lsn_number() { echo $(((16#${1%/*} << 32) + 16#${1#*/})); }
+
+# last_in_history HISTORY: reads backups, and prints the label of the last one that ended before its timeline was left.
+last_in_history() {
+    local file label end left found=''
+    while read -r file label end _; do
+        left=$(awk -v timeline=$((16#${file:0:8})) '$1 == timeline {print $2}' <<<"$1")
+        if [ -n "$left" ] && (($(lsn_number "$end") <= $(lsn_number "$left"))); then found=$label; fi
+    done
+    echo "$found" | grep .
 }
 
 # recovery_options PATH TIME: sets `recovery` to pgBackRest's options. An empty TIME is the end of the archive. After a
-# restore, the latest timeline lacks what was given up, so recovery follows the one that was in use at TIME.
+# restore, the latest timeline lacks what was given up, so recovery follows the one that was in use at TIME. The last
+# backup before TIME may itself have been given up.
 recovery_options() {
-    local second last timeline=current
+    local second=9999999999 backups newest last history label timeline=current
+    [ -z "$2" ] || second=$(TZ=UTC date -d "$2" +%s.%6N 2>/dev/null) || die "'$2' is not a time: write it as in '2026-11-25 04:05:06+00'"
+    backups=$(backups_before "$1" "${second%.*}") || exit
+    [ -n "$backups" ] || die "the repository has no backup${2:+ from before $2}: nothing was changed"
+    newest=${backups##*$'\n'}
+    last=$(last_history "$1" "${second%.*}") || die "the archive's timelines cannot be listed"
     recovery=(${1:+"--repo1-path=$1"})
-    [ -n "$2" ] || return 0
-    second=$(TZ=UTC date -d "$2" +%s.%6N 2>/dev/null) || die "'$2' is not a time: write it as in '2026-11-25 04:05:06+00'"
-    last=$(timelines_at "$1" "${second%.*}" | tail -n 1) || die "the repository has no backup that can be read"
-    [[ $last != *history ]] || timeline=$((16#${last% *}))
-    recovery+=(--type=time "--target=$(date -u -d "@$second" '+%F %T.%6N+00')" "--target-timeline=$timeline" --target-action=promote)
+    # A repository lacks the history files from before it was used.
+    if [ -n "$last" ] && ((16#${last:0:8} > 16#${newest:0:8})); then
+        timeline=$((16#${last:0:8}))
+        history=$(in_repository "$1" repo-get "archive/gardenos/${last#* }") || die "the history of timeline $timeline cannot be read"
+        label=$(last_in_history "$history" <<<"$backups") || die "no backup leads to timeline $timeline: choose a time before it began"
+        recovery+=("--set=$label")
+    fi
+    [ -z "$2" ] || recovery+=(--type=time "--target=$(date -u -d "@$second" '+%F %T.%6N+00')" "--target-timeline=$timeline" --target-action=promote)
 }
