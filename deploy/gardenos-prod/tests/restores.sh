@@ -34,15 +34,21 @@ has_chapters() {
 # refuses_time TIME CAUSE
 refuses_time() {
     local before
-    before=$(sql 5000 'select pg_postmaster_start_time()')
+    before="$(sql 5000 'select pg_postmaster_start_time()') $(chapters)"
     ! "$stack/scripts/restore-cluster" --yes --time "$1" >"$work/restore.log" 2>&1 || die "a restore to '$1' succeeds"
     grep "$2" "$work/restore.log" | sed 's/^/    /' || { cat "$work/restore.log" && die "the cause is not named"; }
-    [ "$before $(chapters)" = "$(sql 5000 'select pg_postmaster_start_time()') abc" ] || die "a refused restore has touched the database"
+    [ "$before" = "$(sql 5000 'select pg_postmaster_start_time()') $(chapters)" ] || die "a refused restore has touched the database"
 }
 
 restores_to() {
     quietly "$stack/scripts/restore-cluster" --yes --time "${moment_of[$1]}"
     grep -E 'last restored|accepts clients|uploaded file' "$work/quiet.log" | sed 's/^/    /'
+}
+
+# drill_finds CHAPTERS [OPTION...]
+drill_finds() {
+    quietly "$stack/scripts/restore-drill" "${@:2}" --query "select string_agg(name, '' order by name) from chapters"
+    grep -qx "$1" "$work/quiet.log" || die "the drill follows another timeline: $(cat "$work/quiet.log")"
 }
 
 # interrupted_at TEXT CHAPTER: presses Ctrl-C when the restore prints this text.
@@ -86,16 +92,22 @@ restores() {
     restores_to b
     has_chapters ab
     docker exec gardenos-postgres-1-prod sh -c 'ls data/before-restore-*/pgdata.before/global/pg_control' >/dev/null || die "the second restore has deleted the original"
+    # None of these may finish the restore.
+    refuses_time '2027-01-03 04:2o' 'is not a time'
+    refuses_time '2999-01-01 00:00' 'in the future'
+    refuses_time '2020-01-01 00:00' 'no backup from before'
+    ! "$stack/scripts/restore-cluster" --time "${moment_of[c]}" <<<no 2>/dev/null || die "a restore succeeds without a yes"
     quietly "$stack/scripts/restore-cluster" --back --yes
     has_chapters a
-    quietly "$stack/scripts/restore-drill" --time "${moment_of[c]}" --query "select string_agg(name, '' order by name) from chapters"
-    grep -qx abc "$work/quiet.log" || die "the drill follows the timeline of a later restore"
+    drill_finds abc --time "${moment_of[c]}"
 
     interrupted_at 'Restoring a copy' c
     has_chapters a
     for text in 'Running checkpoints' 'Stopping the cluster' 'Starting postgres' 'runs with the restored data'; do interrupted_at "$text" c; done
     # The last backup now belongs to a history that was given up.
     quietly docker exec gardenos-postgres-1-prod gardenctl restore --finish --force
+    quietly "$stack/scripts/backup" check
+    drill_finds abc
     standby=$(($(leader) % 3 + 1))
     quietly timeout 300 "$stack/scripts/replace-node" "$standby"
     restores_to c
