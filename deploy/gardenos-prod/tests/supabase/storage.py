@@ -107,6 +107,7 @@ class Storage(Service):
         self.database.run("create table if not exists storage.buckets(id text primary key, name text not null, public boolean default false)")
         self.database.run("create table if not exists storage.objects(id uuid primary key default gen_random_uuid(), bucket_id text references storage.buckets, "
                           "name text, owner_id text, version text, metadata jsonb, created_at timestamptz default now(), unique (bucket_id, name))")
+        self.database.run("grant all on storage.buckets, storage.objects to service_role, authenticated, anon")
         if not self.in_bucket:
             with open(os.path.join(env["FILE_STORAGE_BACKEND_PATH"], "probe"), "w") as file:
                 file.write("stored")
