@@ -7,8 +7,24 @@ permissions:
 jobs:
   test:
     uses: ./.github/workflows/test.yml
-  package:
-    needs: test
+  long:
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [guarantees, upgrades]
+    runs-on: ubuntu-24.04
+    container:
+      image: rust:1-bookworm
+      # The tests create namespaces.
+      options: --privileged
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # The upgrade tests build released versions from the history.
+          fetch-depth: 0
+      - run: git config --global --add safe.directory "$PWD"
+      - run: ./deploy/test --long ${{ matrix.part }}
+  build:
     runs-on: ubuntu-24.04
     container:
       image: rust:1-bookworm
@@ -17,13 +33,28 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$PWD" && apt-get update && apt-get install -y docker.io
-      - run: ./deploy/package
       - run: |
           dockerd >/tmp/dockerd.log 2>&1 &
           timeout 60 sh -c 'until docker info; do sleep 1; done'
+          ./deploy/release
           ./deploy/packaging/test
       - uses: actions/upload-artifact@v4
         with:
-          name: packages
-          path: target/packages
+          name: release
+          path: target/dist
           if-no-files-found: error
+  publish:
+    needs: [test, long, build]
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/download-artifact@v4
+        with:
+          name: release
+          path: target/dist
+      - run: ./deploy/release --publish
+        env:
+          GH_TOKEN: ${{ github.token }}
+          GH_REPO: ${{ github.repository }}

@@ -13,6 +13,11 @@ die() {
     exit 1
 }
 
+cargo_version() { sed -n '/^\[workspace.package\]/,/^\[/s/^version = "\(.*\)"/\1/p' "$project/Cargo.toml"; }
+
+# Whether the commit has the tag of that version.
+is_release() { git -C "$project" describe --tags --exact-match --match "v$(cargo_version)" >/dev/null 2>&1; }
+
 # Runs a command as root: directly, or through sudo.
 as_root() {
     if [ "$(id -u)" -eq 0 ]; then
