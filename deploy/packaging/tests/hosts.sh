@@ -5,7 +5,7 @@
 source "$(dirname "${BASH_SOURCE[0]}")/../../lib/common.sh"
 # shellcheck source=deploy/lib/docker.sh
 source "$project/deploy/lib/docker.sh"
-network=garden-hosts-$$ nodes=() arguments=() mounts=() password=only-for-this-test built=$project/target/release
+network=garden-hosts-$$ nodes=() clients=() arguments=() mounts=() password=only-for-this-test built=$project/target/release
 
 while [ $# -gt 0 ]; do
     case $1 in
@@ -26,8 +26,9 @@ exec 3>&1
 on() { docker exec --workdir /root "$network-$1" "${@:2}"; }
 
 remove_hosts() {
+    nodes+=("${clients[@]}")
     [ "${#nodes[@]}" -eq 0 ] || docker rm -fv "${nodes[@]/#/$network-}" >/dev/null
-    nodes=()
+    nodes=() clients=()
 }
 
 # shellcheck disable=SC2317 # called by the trap
@@ -97,12 +98,12 @@ prepare() {
 }
 
 # start_hosts NODE...: each has the package in /root, not yet installed. Data is kept in memory, so that the hosts do not
-# stall each other on one disk, except on the node that `rebooted` names.
+# stall each other on one disk, except on the nodes that `rebooted` names.
 start_hosts() {
     local node memory
     for node in "$@"; do
         memory=(--tmpfs /var/lib/postgresql --tmpfs /var/lib/garden-etcd --tmpfs /var/lib/etcd)
-        [ "$node" != "${rebooted:-}" ] || memory=()
+        [[ " ${rebooted:-} " != *" $node "* ]] || memory=()
         docker run --detach --name "$network-$node" --hostname "$node" --network "$network" --ip "10.0.0.${node#node}" \
             --cap-add ALL --cap-drop SYS_RESOURCE --security-opt seccomp=unconfined --security-opt apparmor=unconfined \
             --security-opt systempaths=unconfined --cgroupns private --tmpfs /run --tmpfs /run/lock --tmpfs /tmp \
@@ -123,10 +124,10 @@ start_hosts() {
     done
 }
 
-# lose NODE: the machine is gone, with its disks.
+# lose NODE...: the machines are gone at the same time, with their disks.
 lose() {
-    docker rm -fv "$network-$1" >/dev/null
-    mapfile -t nodes < <(printf '%s\n' "${nodes[@]}" | grep -vx "$1")
+    docker rm -fv "${@/#/$network-}" >/dev/null
+    mapfile -t nodes < <(printf '%s\n' "${nodes[@]}" | grep -vx "${@/#/-e}")
 }
 
 # block PAGE HEADING [NUMBER]: prints the first code block below the heading that contains this text, or that block.

@@ -1,5 +1,5 @@
 //! Ten emergencies on real clusters: what `gardenctl list`, `explain`, `doctor` and the log say in each. The how-to page
-//! `emergencies.md` quotes their output, and these tests look for its quotes in what the programs say.
+//! `emergencies.md` and `quotes.txt` quote their output, and these tests look for the quotes in what the programs say.
 //!
 //! Without `GARDEN_LONG`, only the quick ones are tried. `EMERGENCY='one|other'` selects them by parts of their names.
 

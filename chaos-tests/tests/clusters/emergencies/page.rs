@@ -1,4 +1,4 @@
-//! The page of the emergencies: its sections, and what they quote.
+//! What the tools must print in each emergency: the message on the page, and those in `quotes.txt`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -6,7 +6,7 @@ use std::path::Path;
 /// The tools that a section quotes, each at the beginning of a line.
 const TOOLS: [&str; 4] = ["list", "explain", "doctor", "log"];
 
-/// Stands for each of [`TOOLS`], so that the page prints a common message once.
+/// Stands for each of [`TOOLS`], so that a common message is quoted once.
 const ALL: &str = "all";
 
 /// How many lines of a log are printed.
@@ -22,12 +22,17 @@ pub struct Section {
 /// The sections by their headings.
 ///
 /// # Panics
-/// When a section does not quote each tool.
+/// When a section does not quote each tool, or when the page and `quotes.txt` have different sections.
 pub fn sections() -> BTreeMap<String, Section> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/how-to/emergencies.md");
     let text = std::fs::read_to_string(path).expect("the page");
-    let found = parse(&text);
-    for (name, section) in &found {
+    // The page quotes only `list`.
+    let mut page = parse(&text.replace("```text\n", "```text\nlist "));
+    let mut found = parse(include_str!("quotes.txt"));
+    assert!(page.keys().eq(found.keys()), "the page has {page:?}");
+    for (name, section) in &mut found {
+        let on_page = page.remove(name).unwrap_or_default();
+        section.quotes.extend(on_page.quotes);
         for tool in TOOLS {
             let quoted = section.quotes.iter().any(|(of, _)| of == tool);
             assert!(quoted, "{name} does not quote {tool}");

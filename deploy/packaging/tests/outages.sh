@@ -1,0 +1,143 @@
+# shellcheck shell=bash
+# The stories of test-pages in which servers go down under a writer. Sourced.
+# shellcheck disable=SC2154 # set by test-pages and hosts.sh
+reboot=how-to/reboot.md left=how-to/one-server-left.md
+
+# start_writer HOSTS: an application on a host of its own inserts rows through these HAProxies, and records each
+# acknowledged row with its time in milliseconds.
+start_writer() {
+    wait_for 60 "both standbys are synchronous" both_are_synchronous
+    sql "$(primary)" 'CREATE TABLE ledger (n int)'
+    start_hosts node9
+    # It is no member, so `on_each` must skip it.
+    unset 'nodes[-1]'
+    clients=(node9)
+    # shellcheck disable=SC2016 # for that shell
+    on node9 systemd-run --quiet --unit writer -E "PGPASSWORD=$password-2" -E "PGHOST=$1" bash -c 'n=0
+        while sleep 0.2; do
+            timeout 20 psql -Xqw "port=5000 user=postgres connect_timeout=2" -c "INSERT INTO ledger VALUES ($$((++n)))" 2>/run/said &&
+                [ ! -s /run/said ] && echo "$$n $$(date +%s%3N)" >>/run/acknowledged
+        done'
+}
+
+acknowledged() { on node9 cat /run/acknowledged 2>/dev/null | wc -l; }
+more_than() { [ "$(acknowledged)" -gt "$1" ]; }
+writes_work() { wait_for 120 "the writer's rows are acknowledged" more_than "$(acknowledged || true)"; }
+
+# none_lost [FIRST]: the primary has each acknowledged row, from this line of the record on.
+none_lost() {
+    writes_work
+    on node9 tail -n "+${1:-1}" /run/acknowledged >"$work/acknowledged"
+    sql "$(primary)" 'TABLE ledger' >"$work/rows"
+    check "none of $(wc -l <"$work/acknowledged") acknowledged rows is lost" no grep -vxFf "$work/rows" <(cut -d ' ' -f 1 "$work/acknowledged")
+    awk 'NR > 1 && $2 - last > gap { gap = $2 - last } { last = $2 } END { printf "    the longest pause was %.1f s\n", gap / 1000 }' "$work/acknowledged"
+}
+
+# succeeds_on NODE SCRIPT: like `typed`, for commands that the page says to repeat.
+succeeds_on() { on "$1" bash -euc "$2"; }
+
+ready_for_reboot() {
+    local output
+    output=$(succeeds_on "$1" "$(block $reboot '1. Check')" 2>&1) || { echo "$output" && return 1; }
+    [ "$(grep -c 'is healthy' <<<"$output") $(grep -cE '[|] Quorum Standby +[|] streaming' <<<"$output")" = '3 2' ]
+}
+
+story_reboots() {
+    local node leader rebooted='node1 node2 node3'
+    say "each server is rebooted"
+    installed_cluster
+    start_writer 10.0.0.1,10.0.0.2,10.0.0.3
+    leader=$(primary)
+    for node in ${rebooted/$leader/} "$leader"; do
+        wait_for 120 "the others can continue without $node" ready_for_reboot "$node"
+        check "the leader has not changed" is_primary "$leader"
+        if [ "$node" = "$leader" ]; then
+            typed "$node" "$(block $reboot '2. If')"
+            wait_for 120 "$node is a standby" ready_for_reboot "$node"
+        fi
+        # The shutdown may end the command before it returns.
+        succeeds_on "$node" "$(block $reboot '3. Reboot')" || true
+        check "$node shuts down" timeout 120 docker wait "$network-$node"
+        writes_work
+        docker start "$network-$node" >/dev/null
+        wait_for 120 "$node is back" ready_for_reboot "$node"
+        check "its PostgreSQL had shut down cleanly" grep 'database system was shut down' <<<"$(on "$node" journalctl -u garden-agent)"
+    done
+    check "there was one change of leader" [ "$(sql "$(primary)" "SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8)")" = 00000002 ]
+    none_lost
+}
+
+# lead NODE: makes it the leader.
+lead() { is_primary "$1" || on node1 gardenctl switchover --candidate "$1" --force >/dev/null; }
+
+# only_node1_is_left LEADER
+only_node1_is_left() {
+    installed_cluster
+    lead "$1"
+    start_writer 10.0.0.1
+    writes_work
+    lose node2 node3
+    wait_for 60 "writes have stopped" no is_primary node1
+    check "list names the cause" grep 'etcd does not answer' <<<"$(on node1 gardenctl list 2>&1)"
+    typed node1 "$(block $left '2. Make')"
+    typed node1 "$(block $left '2. Make' 2)"
+    check "etcd has one member" [ "$(cut -d , -f 3 "$work/node1")" = ' node1' ]
+}
+
+# join_etcd NUMBER
+join_etcd() {
+    local shell name="s/node4/node$1/g; s/10.0.0.4/10.0.0.$1/" list=''
+    shell=$(block $left '2. Make' 2)
+    [ "$1" = 4 ] || list='s/node1=10.0.0.1/&,node4=10.0.0.4/'
+    wait_for 60 "node$1 is a learner" succeeds_on node1 "$shell; $(block $left '5. Add' | sed "$name")"
+    writes_work
+    typed "node$1" "$(block $left '5. Add' 2 | sed "$name; $list")"
+    wait_for 60 "it gets a vote" succeeds_on node1 "$shell; $(block $left '5. Add' 3 | sed "$name")"
+}
+
+back_to_three() {
+    local node server
+    server=$(postmaster node1)
+    wait_for 60 "the lost members have left the list" on node1 sh -c "! gardenctl list | grep -E '^[|] node[23]'"
+    typed node1 "$(block $left '4. Prepare')"
+    start_hosts node4 node5
+    for node in node4 node5; do
+        typed $node "$(block $install '1. Install')"
+        typed $node "$(block $install '3. Write')"
+        edit_example $node
+    done
+    on_each "sed -i 's/10.0.0.2:2379/10.0.0.4:2379/; s/10.0.0.3:2379/10.0.0.5:2379/' \$(ls patroni.yml /etc/garden-agent/patroni.yml)"
+    typed node1 "$(block $left '4. Prepare' 2)"
+    hand_out node4 node5
+    join_etcd 4
+    join_etcd 5
+    for node in node4 node5; do typed $node "$(block $left '6. Start')"; done
+    typed node1 "$(block $left '6. Start' 2)"
+    healthy
+    wait_for 120 "the cluster can lose a server again" ready_for_reboot node1
+    check "the primary was not restarted" [ "$(postmaster node1)" = "$server" ]
+    on node1 systemctl restart garden-etcd
+    wait_for 60 "also after a restart of the old member of etcd" ready_for_reboot node1
+    lead node5
+}
+
+story_leader_left() {
+    say "only the leader is left"
+    only_node1_is_left node1
+    writes_work
+    back_to_three
+    none_lost
+}
+
+story_standby_left() {
+    local before
+    say "only a standby is left"
+    only_node1_is_left node2
+    before=$(acknowledged)
+    wait_for 60 "explain names the failover" on node1 sh -c "gardenctl explain | grep 'gardenctl failover garden --candidate node1'"
+    typed node1 "$(block $left '3. Restore')"
+    writes_work
+    back_to_three
+    # The forced failover may lose the rows before it.
+    none_lost $((before + 1))
+}
