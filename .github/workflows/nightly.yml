@@ -14,7 +14,9 @@ jobs:
           - models
           - schedules
           - new-schedules
-          - properties random-faults
+          - properties
+          - random-faults
+          - stories
           - fuzz-proto
           - fuzz-agent
           - procedures
@@ -56,6 +58,12 @@ jobs:
         with:
           init-shell: none
       - run: ./deploy/test --long ${{ matrix.options }}
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: logs of ${{ matrix.options }}
+          path: target/logs
+          if-no-files-found: ignore
   containers:
     strategy:
       fail-fast: false

@@ -191,7 +191,9 @@ impl Cluster {
         let replicas: Vec<usize> = running.iter().copied().filter(|i| i != leader).collect();
         for index in &replicas {
             let state = states.get(index).ok_or("a member vanished")?;
-            let streams = state.streaming && state.timeline == Some(timeline);
+            // Without a local replication login, Patroni's standbys report no timeline.
+            let is_unknown = state.timeline.is_none() && self.binaries.is_patroni();
+            let streams = state.streaming && (state.timeline == Some(timeline) || is_unknown);
             if !streams {
                 let name = format!("node{}", index + 1);
                 return Err(format!(

@@ -68,6 +68,7 @@ pub mod systemd;
 pub mod template;
 pub mod throttle;
 pub mod wait;
+pub mod wire;
 pub mod workload;
 
 pub use binaries::Binaries;

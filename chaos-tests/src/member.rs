@@ -189,7 +189,7 @@ impl Member {
         let file = std::fs::read_to_string(self.data_dir().join("postmaster.pid")).ok()?;
         let pid = file.lines().next()?.trim().parse().ok()?;
         // The file may be an old one, and another process may have the same pid by now.
-        let own = process::below(&self.data_dir()).contains(&pid);
+        let own = process::below(&self.data_dir().canonicalize().ok()?).contains(&pid);
         own.then_some(pid)
     }
 

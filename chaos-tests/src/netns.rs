@@ -14,6 +14,7 @@
 //! disappears with the last process, also after a SIGKILL.
 
 use crate::ports::Ports;
+use crate::wire::Wire;
 use anyhow::{Context, Result, bail};
 use nix::sched::{CloneFlags, setns, unshare};
 use std::fs::File;
@@ -96,6 +97,14 @@ impl Network {
     /// # Errors
     /// When `ip` (Debian's package iproute2) fails.
     pub fn build(ports: &Ports, members: u16, etcds: u16) -> Result<Self> {
+        Self::with_wires(ports, members, etcds, Wire::default())
+    }
+
+    /// Like [`Network::build`], with such a cable between each member and the bridge.
+    ///
+    /// # Errors
+    /// When `ip` fails, or there is no `/dev/net/tun`.
+    pub fn with_wires(ports: &Ports, members: u16, etcds: u16, wire: Wire) -> Result<Self> {
         ip(None, &["link", "add", BRIDGE, "type", "bridge"])?;
         ip(None, &["addr", "add", &format!("{HUB}/24"), "dev", BRIDGE])?;
         ip(None, &["link", "set", BRIDGE, "up"])?;
@@ -105,7 +114,7 @@ impl Network {
         }
         let mut all = Vec::new();
         for index in 0..members {
-            all.push(Arc::new(host(index)?));
+            all.push(Arc::new(host(index, wire)?));
             crate::ports::place(ports.postgres + index, address(index));
             crate::ports::place(ports.rest + index, address(index));
         }
@@ -124,7 +133,9 @@ impl Network {
     pub fn with_etcd_hosts(ports: &Ports, members: u16, etcds: u16) -> Result<Self> {
         let mut network = Self::build(ports, members, etcds)?;
         for index in 0..etcds {
-            network.hosts.push(Arc::new(host(members + index)?));
+            network
+                .hosts
+                .push(Arc::new(host(members + index, Wire::default())?));
             crate::ports::place(ports.etcd + index, address(members + index));
             crate::ports::place(ports.etcd_peer + index, address(members + index));
         }
@@ -288,7 +299,7 @@ fn outer(index: usize) -> String {
 
 /// Creates a namespace with a link to the bridge. It has no name, and exists as long as its descriptor or a process in
 /// it.
-fn host(index: u16) -> Result<File> {
+fn host(index: u16, wire: Wire) -> Result<File> {
     let made = std::thread::spawn(|| {
         unshare(CloneFlags::CLONE_NEWNET).context("make a network namespace")?;
         File::open("/proc/thread-self/ns/net").context("open the network namespace")
@@ -299,9 +310,14 @@ fn host(index: u16) -> Result<File> {
     let namespace = namespace?;
     let path = format!("/proc/{}/fd/{}", std::process::id(), namespace.as_raw_fd());
     let cable = outer(usize::from(index));
-    let peer = ["peer", "name", "eth0", "netns", &path];
-    let add = ["link", "add", &cable, "type", "veth"];
-    ip(None, &[&add[..], &peer[..]].concat())?;
+    if wire == Wire::default() {
+        let peer = ["peer", "name", "eth0", "netns", &path];
+        let add = ["link", "add", &cable, "type", "veth"];
+        ip(None, &[&add[..], &peer[..]].concat())?;
+    } else {
+        wire.lay(&cable, "eth0")?;
+        ip(None, &["link", "set", "eth0", "netns", &path])?;
+    }
     ip(None, &["link", "set", &cable, "master", BRIDGE, "up"])?;
     let inside = Some(namespace.as_fd());
     ip(inside, &["link", "set", "lo", "up"])?;

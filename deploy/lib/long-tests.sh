@@ -4,7 +4,7 @@
 
 # shellcheck disable=SC2034 # for that script
 declare -A long_groups=(
-    [seeds]='new-schedules properties fuzz-proto fuzz-agent random-faults'
+    [seeds]='new-schedules properties fuzz-proto fuzz-agent random-faults stories'
     [stack-deployment]='deploy-early-kills deploy-late-kills deploy-rollback deploy-lost-connection deploy-earlier-release deploy-lost-server deploy-defaults'
 )
 long_groups[containers]="stack-hosts ${long_groups[stack-deployment]} stack-services stack-faults stack-operations packages package-pages debian-13"
@@ -52,14 +52,34 @@ long_fuzz_proto() { long_tests_of offline 'test(/^fuzz::/) & test(of_proto)' --s
 
 long_fuzz_agent() { long_tests_of offline 'test(/^fuzz::/) - test(of_proto)' --success-output final; }
 
-long_random_faults() { long_tests_of clusters 'test(/^random::/)'; }
+# chaos ARGUMENT...: it needs root for its networks and disks. sudo would drop the variables that name the programs.
+chaos() {
+    local name programs=()
+    for name in "${!GARDEN_@}"; do [ -z "${!name}" ] || programs+=("$name=${!name}"); done
+    as_root env "${programs[@]}" target/release/chaos "$@"
+}
+
+# Asynchronous commits are the stricter test of fencing.
+long_random_faults() {
+    local mode status=0
+    release_programs || return
+    for mode in quorum async; do
+        chaos --minutes 20 --mode "$mode" --logs "target/logs/random-faults-$mode" || status=1
+    done
+    return "$status"
+}
+
+long_stories() {
+    patroni_binaries && release_programs || return
+    chaos compare --stories 24 --only-worse --logs target/logs/stories
+}
 
 # The servers' version matters here, not the optimisation, so this part shares the build of the other tiers.
 long_drivers() { cargo nextest run --profile servers --locked --workspace --test drivers; }
 
 # Also those of --full, since they have more rounds here.
 long_clusters() {
-    local others='^(random|guarantees|procedures|sites|patroni|pages|emergencies|upgrade)::|::patroni::'
+    local others='^(guarantees|procedures|sites|patroni|pages|emergencies|upgrade)::|::patroni::'
     if [ "$(postgres_major "$GARDEN_POSTGRES")" -lt 17 ]; then
         say "skipped: the tests from_version_17_*, which need --postgres 17 or later"
         others+='|::from_version_17_'

@@ -3,7 +3,7 @@
 use super::stage::{Cast, POLL, Stage, backup_source};
 use super::story::Condition;
 use crate::operate::NOTICED;
-use crate::{Member, process, session, wait};
+use crate::{Member, ports, process, session, wait};
 use anyhow::Result;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -15,6 +15,9 @@ use tokio::time::sleep;
 
 /// How long the leader's checkpoint lasts, from the beginning of the event.
 const CHECKPOINT: Duration = Duration::from_secs(6);
+
+/// How long a lagging standby gets no WAL before the event, and again as long after its beginning.
+const LAG: Duration = Duration::from_secs(3);
 
 /// One `loop_wait` and a reload. Patroni shows in no other way that it has read a change of its file.
 const RELOADED: Duration = Duration::from_secs(12);
@@ -31,10 +34,21 @@ pub struct Imposed {
     is_paused: bool,
 }
 
-fn suspend_checkpointer(member: &Member) -> Option<Pid> {
-    let is_it = |pid: &i32| process::arguments(*pid).concat().contains("checkpointer");
-    let pid = Pid::from_raw(process::below(&member.data_dir()).into_iter().find(is_it)?);
+/// Suspends the member's process whose title has these words.
+fn suspend(member: &Member, words: &[&str]) -> Option<Pid> {
+    let is_it = |pid: &i32| {
+        let title = process::arguments(*pid).concat();
+        words.iter().all(|word| title.contains(word))
+    };
+    let pid = Pid::from_raw(process::below(&member.dir).into_iter().find(is_it)?);
     kill(pid, Signal::SIGSTOP).is_ok().then_some(pid)
+}
+
+fn resume_after(time: Duration, process: Option<Pid>) {
+    tokio::spawn(async move {
+        sleep(time).await;
+        resume(process);
+    });
 }
 
 fn resume(process: Option<Pid>) {
@@ -73,11 +87,13 @@ impl Imposed {
         if imposed.has_wrong_settings {
             sleep(RELOADED).await;
         }
-        let checkpointer = imposed.leader_checkpointer.take();
-        tokio::spawn(async move {
-            sleep(CHECKPOINT).await;
-            resume(checkpointer);
-        });
+        if conditions.contains(&Condition::StandbyLags) {
+            let standby = ports::host(stage.member(cast.standby)?.postgres_port).to_string();
+            let sender = suspend(stage.member(cast.leader)?, &["walsender", &standby]);
+            resume_after(2 * LAG, sender);
+            sleep(LAG).await;
+        }
+        resume_after(CHECKPOINT, imposed.leader_checkpointer.take());
         Ok(imposed)
     }
 
@@ -97,12 +113,21 @@ impl Imposed {
                 }
             }
             Condition::Maintenance => stage.shut_down(&[cast.spare])?,
+            Condition::StandbyRestartpoint if standby.postmaster().is_some() => {
+                leader.sql("CHECKPOINT").await?;
+                sleep(POLL).await;
+                standby.sql("CHECKPOINT").await?;
+            }
+            // The lag begins just before the event.
+            Condition::StandbyRestartpoint | Condition::StandbyLags => {}
             Condition::StandbyFull => self.fill(standby).await,
             Condition::LeaderFull => self.fill(leader).await,
             Condition::StandbyCheckpoint => {
-                self.standby_checkpointer = suspend_checkpointer(standby)
+                self.standby_checkpointer = suspend(standby, &["checkpointer"])
             }
-            Condition::LeaderCheckpoint => self.leader_checkpointer = suspend_checkpointer(leader),
+            Condition::LeaderCheckpoint => {
+                self.leader_checkpointer = suspend(leader, &["checkpointer"])
+            }
             Condition::PromotionRefused => self.create(standby.dir.join("promotion-refused"))?,
             Condition::CallbacksFail => {
                 for member in stage.cluster.members() {

@@ -1,7 +1,9 @@
-//! Carries out the event of an act.
+//! Carries out the events of an act.
 
-use super::stage::{Cast, Stage, backup_source};
-use super::story::{Act, Event};
+use super::older_data;
+use super::play::UNATTENDED;
+use super::stage::{Cast, Stage};
+use super::story::{Act, Event, Step};
 use crate::netns::Cut;
 use crate::{Fault, Member, http};
 use anyhow::Result;
@@ -10,7 +12,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 /// How long a machine needs to boot.
-const BOOT: Duration = Duration::from_secs(4);
+pub const BOOT: Duration = Duration::from_secs(4);
 
 /// How long the caller of the REST API waits.
 const REQUEST_LIMIT: Duration = Duration::from_secs(30);
@@ -19,7 +21,7 @@ const REQUEST_LIMIT: Duration = Duration::from_secs(30);
 const ETCD_STALL: Duration = Duration::from_secs(8);
 
 /// Longer than the default `loop_wait`, in which the leader publishes its position.
-const SNAPSHOT_AGE: Duration = Duration::from_secs(12);
+const COPY_AGE: Duration = Duration::from_secs(12);
 
 /// Returns the response, unless the request has succeeded.
 async fn request(member: &Member, path: &str, body: Value) -> Option<String> {
@@ -31,40 +33,47 @@ async fn request(member: &Member, path: &str, body: Value) -> Option<String> {
     }
 }
 
-/// Carries out the event. If that is a request, and it has failed, returns the response.
-pub async fn happen(stage: &Stage, cast: Cast, act: &Act) -> Result<Option<String>> {
+/// Carries out the events. If the first is a request, and it has failed, returns the response. A later request may be
+/// refused because the cluster has not recovered yet.
+pub async fn happen(stage: &Stage, mut cast: Cast, act: &Act) -> Result<Option<String>> {
+    let mut responses = Vec::new();
+    for step in &act.steps {
+        if !responses.is_empty() {
+            cast = cast.after_event(stage).await;
+        }
+        responses.push(one(stage, cast, *step).await?);
+    }
+    Ok(responses.into_iter().next().flatten())
+}
+
+async fn one(stage: &Stage, cast: Cast, step: Step) -> Result<Option<String>> {
     let (cluster, all) = (&stage.cluster, stage.all());
     let (leader, standby) = (stage.member(cast.leader)?, stage.member(cast.standby)?);
-    match act.event {
-        Event::LeaderLosesPower => stage.cut_power(&[cast.leader])?,
-        Event::StandbyLosesPower => stage.cut_power(&[cast.standby])?,
-        Event::AllLosePower => {
-            stage.cut_power(&all)?;
-            sleep(BOOT).await;
-            stage.boot_all()?;
-        }
-        Event::LeaderReboots => reboot(stage, &[], cast.leader).await?,
-        Event::StandbyReboots => reboot(stage, &[], cast.standby).await?,
+    let (boot, age) = (step.lasts.unwrap_or(BOOT), step.lasts.unwrap_or(COPY_AGE));
+    match step.event {
+        Event::LeaderLosesPower => power_cut(stage, &[cast.leader], step.lasts).await?,
+        Event::StandbyLosesPower => power_cut(stage, &[cast.standby], step.lasts).await?,
+        Event::AllLosePower => power_cut(stage, &all, Some(boot)).await?,
+        Event::LeaderReboots => reboot(stage, &[], cast.leader, boot).await?,
+        Event::StandbyReboots => reboot(stage, &[], cast.standby, boot).await?,
         Event::AllReboot => {
             let standbys: Vec<usize> = all.into_iter().filter(|i| *i != cast.leader).collect();
-            reboot(stage, &standbys, cast.leader).await?;
+            reboot(stage, &standbys, cast.leader, boot).await?;
         }
         Event::LeaderAgentCrashes => {
             Fault::KillAgent(cast.leader).inject(cluster)?;
             leader.start()?;
         }
+        // The previous event may have stopped it.
+        Event::PostmasterCrashes if leader.postmaster().is_none() => {}
         Event::PostmasterCrashes => Fault::KillPostmaster(cast.leader).inject(cluster)?,
-        Event::LeaderIsolated => {
-            stage.network.cut(cast.leader, Cut::Cluster)?;
-            // An asynchronous primary keeps taking writes, so their return cannot end this fault.
-            sleep(act.lasts.unwrap_or(super::play::UNATTENDED)).await;
-            if act.lasts.is_some() {
-                stage.network.heal()?;
-            }
-        }
+        Event::LeaderIsolated => partition(stage, &[cast.leader], Cut::Cluster, step).await?,
+        Event::StandbyIsolated => partition(stage, &[cast.standby], Cut::Cluster, step).await?,
+        Event::AllIsolated => partition(stage, &all, Cut::Cluster, step).await?,
+        Event::LeaderLosesEtcd => partition(stage, &[cast.leader], Cut::Etcd, step).await?,
         Event::EtcdStalls => {
             Fault::FreezeEtcd.inject(cluster)?;
-            sleep(ETCD_STALL).await;
+            sleep(step.lasts.unwrap_or(ETCD_STALL)).await;
             Fault::ThawEtcd.inject(cluster)?;
         }
         // Either command may lose the race against the agent, which also starts the server.
@@ -79,40 +88,36 @@ pub async fn happen(stage: &Stage, cast: Cast, act: &Act) -> Result<Option<Strin
         }
         Event::Restart => return Ok(request(leader, "/restart", json!({})).await),
         Event::Reinitialize => return Ok(request(standby, "/reinitialize", json!({})).await),
-        Event::LeaderReverted => revert(stage, cast.leader).await?,
-        Event::StandbyReverted => revert(stage, cast.standby).await?,
-        Event::StandbyRestored => restore(stage, cast)?,
+        Event::LeaderReverted => older_data::revert(stage, cast.leader, age).await?,
+        Event::StandbyReverted => older_data::revert(stage, cast.standby, age).await?,
+        Event::StandbyRestored => older_data::restore(stage, cast)?,
+        Event::StandbyTried => older_data::try_backup(stage, cast, age).await?,
     }
     Ok(None)
 }
 
-async fn reboot(stage: &Stage, first: &[usize], last: usize) -> Result<()> {
+/// Without a time, the machines stay off until the end of the act.
+async fn power_cut(stage: &Stage, machines: &[usize], lasts: Option<Duration>) -> Result<()> {
+    stage.cut_power(machines)?;
+    let Some(lasts) = lasts else {
+        return Ok(());
+    };
+    sleep(lasts).await;
+    machines.iter().try_for_each(|index| stage.boot(*index))
+}
+
+async fn partition(stage: &Stage, machines: &[usize], cut: Cut, step: Step) -> Result<()> {
+    for index in machines {
+        stage.network.cut(*index, cut)?;
+    }
+    // An asynchronous primary keeps taking writes, so their return cannot end this fault.
+    sleep(step.lasts.unwrap_or(UNATTENDED)).await;
+    stage.network.heal()
+}
+
+async fn reboot(stage: &Stage, first: &[usize], last: usize, lasts: Duration) -> Result<()> {
     stage.shut_down(&[first, &[last]].concat())?;
     first.iter().try_for_each(|index| stage.boot(*index))?;
-    sleep(BOOT).await;
+    sleep(lasts).await;
     stage.boot(last)
-}
-
-async fn revert(stage: &Stage, index: usize) -> Result<()> {
-    let member = stage.member(index)?;
-    member.snapshot_disk()?;
-    sleep(SNAPSHOT_AGE).await;
-    stage.cut_power(&[index])?;
-    member.revert_disk()?;
-    sleep(BOOT).await;
-    stage.boot(index)
-}
-
-fn restore(stage: &Stage, cast: Cast) -> Result<()> {
-    let data = stage.member(cast.standby)?.data_dir();
-    stage.shut_down(&[cast.standby])?;
-    std::fs::remove_dir_all(&data)?;
-    let source = backup_source(stage.member(cast.leader)?);
-    let options = ["-Xnone", "-R", "-cfast", &source, "-D"].map(Into::into);
-    let arguments = [&options[..], &[data.into_os_string()]].concat();
-    // If the backup fails, the directory stays empty, and the agent clones it.
-    stage
-        .cluster
-        .postgres_program("pg_basebackup", &arguments)?;
-    stage.boot(cast.standby)
 }

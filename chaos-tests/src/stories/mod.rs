@@ -4,8 +4,13 @@
 //! stories at once, and repeats and shortens those that end worse.
 
 mod conditions;
+mod draw;
 mod events;
+mod habits;
+mod older_data;
+mod operator;
 pub mod play;
+mod promises;
 pub mod search;
 mod stage;
 mod story;

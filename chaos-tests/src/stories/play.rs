@@ -2,6 +2,7 @@
 
 use super::conditions::Imposed;
 use super::events;
+use super::operator::Repair;
 use super::stage::{Cast, POLL, Stage};
 use super::story::{Act, Story};
 use crate::exclusivity::{self, Delivery, DirectAck, Probes, boot_time};
@@ -20,7 +21,7 @@ const PACE: Duration = Duration::from_millis(200);
 pub(super) const UNATTENDED: Duration = Duration::from_secs(45);
 
 /// How long a cluster gets to become healthy once all faults are repaired.
-const RECOVERY_LIMIT: Duration = Duration::from_secs(75);
+pub(super) const RECOVERY_LIMIT: Duration = Duration::from_secs(75);
 
 /// Writes count as resumed after so many rows.
 const ROWS_IN_A_ROW: usize = 10;
@@ -41,6 +42,10 @@ pub struct Outcome {
     pub refused: Option<String>,
     /// What was still wrong when all faults had been repaired. The story ends there.
     pub needs_operator: Option<String>,
+    /// What the operator of garden-agent has done then.
+    pub repair: Option<Repair>,
+    /// Whether the primary has stopped, although no event has stopped it.
+    pub restarted: bool,
 }
 
 impl fmt::Display for Outcome {
@@ -56,10 +61,16 @@ impl fmt::Display for Outcome {
         if let Some(response) = &self.refused {
             write!(f, ", request failed ({response})")?;
         }
-        match &self.needs_operator {
-            Some(why) => write!(f, ", needs an operator ({why})"),
-            None => Ok(()),
+        if self.restarted {
+            f.write_str(", primary restarted")?;
         }
+        if let Some(why) = &self.needs_operator {
+            write!(f, ", needs an operator ({why})")?;
+        }
+        if let Some(Repair { commands, lost, .. }) = &self.repair {
+            write!(f, ", who ran {commands:?} and lost {lost} rows")?;
+        }
+        Ok(())
     }
 }
 
@@ -70,12 +81,17 @@ impl fmt::Display for Outcome {
 /// When the cluster does not start, or a step cannot be carried out.
 pub async fn play(story: &Story, binaries: Binaries, logs: Option<&Path>) -> Result<Vec<Outcome>> {
     crate::session::reconnect_slowly();
-    let stage = Stage::start(story, binaries).await?;
+    let stage = Stage::start(story, binaries).await;
+    let stage = stage.inspect_err(|_| eprint!("{}", crate::cluster::last_words()))?;
     let outcomes = all_acts(&stage, story).await;
     if let Some(dir) = logs {
         std::fs::create_dir_all(dir)?;
         for member in stage.cluster.members() {
-            std::fs::copy(member.log(), dir.join(format!("{}.log", member.name)))?;
+            let name = &member.name;
+            std::fs::copy(member.log(), dir.join(format!("{name}.log")))?;
+            if let Ok(log) = std::fs::read(member.dir.join("log/postgresql.log")) {
+                std::fs::write(dir.join(format!("{name}.postgresql.log")), log)?;
+            }
         }
     }
     outcomes
@@ -84,14 +100,29 @@ pub async fn play(story: &Story, binaries: Binaries, logs: Option<&Path>) -> Res
 async fn all_acts(stage: &Stage, story: &Story) -> Result<Vec<Outcome>> {
     let (mut outcomes, mut rows) = (Vec::new(), Rows::default());
     for act in &story.acts {
-        let outcome = one_act(stage, act, &mut rows).await?;
+        let mut outcome = one_act(stage, act, &mut rows).await?;
         let is_stuck = outcome.needs_operator.is_some();
+        if is_stuck && !stage.cluster.binaries().is_patroni() {
+            outcome.repair = Some(repair(stage, &mut rows).await?);
+        }
         outcomes.push(outcome);
         if is_stuck {
             break;
         }
     }
     Ok(outcomes)
+}
+
+async fn repair(stage: &Stage, rows: &mut Rows) -> Result<Repair> {
+    let mut repair = Repair::of(stage).await;
+    let probes = rows.connect(stage);
+    let primary = writer(stage, &probes).await;
+    rows.disconnect(probes).await;
+    match primary {
+        Some(index) => repair.lost = rows.newly_lost(stage, index).await?,
+        None => repair.failure = repair.failure.or(Some("no commit returns".into())),
+    }
+    Ok(repair)
 }
 
 /// The rows of all acts so far.
@@ -114,6 +145,13 @@ impl Rows {
         self.ledgers.extend(ledgers);
         acks
     }
+
+    /// How many more rows this primary lacks than the previous one did.
+    async fn newly_lost(&mut self, stage: &Stage, primary: usize) -> Result<usize> {
+        let before = self.lost;
+        self.lost = checker::missing(stage.member(primary)?.postgres_port, &self.ledgers).await?;
+        Ok(self.lost.saturating_sub(before))
+    }
 }
 
 async fn one_act(stage: &Stage, act: &Act, rows: &mut Rows) -> Result<Outcome> {
@@ -123,6 +161,7 @@ async fn one_act(stage: &Stage, act: &Act, rows: &mut Rows) -> Result<Outcome> {
         writer(stage, &first).await.is_some(),
         "no writes before `{act}`"
     );
+    let postmaster = stage.member(cast.leader)?.postmaster();
     let began = boot_time();
     let imposed = Imposed::all(stage, cast, &act.conditions).await?;
     let refused = events::happen(stage, cast, act).await?;
@@ -136,16 +175,16 @@ async fn one_act(stage: &Stage, act: &Act, rows: &mut Rows) -> Result<Outcome> {
     let primary = writer(stage, &second).await;
     let ended = boot_time();
     acks.extend(rows.disconnect(second).await);
-    let lost_before = rows.lost;
+    let mut lost = 0;
     match primary {
-        Some(index) => {
-            let port = stage.member(index)?.postgres_port;
-            rows.lost = checker::missing(port, &rows.ledgers).await?;
-        }
+        Some(index) => lost = rows.newly_lost(stage, index).await?,
         None => needs_operator = needs_operator.or(Some("no commit returns".into())),
     }
+    let had_to_stop = act.steps.iter().any(|step| step.event.stops_primary());
     Ok(Outcome {
-        lost: rows.lost.saturating_sub(lost_before),
+        lost,
+        restarted: !had_to_stop && stage.member(cast.leader)?.postmaster() != postmaster,
+        repair: None,
         two_writers: !exclusivity::overlap(&acks, Delivery::Late).is_zero()
             || !exclusivity::shared_timelines(&acks).is_empty(),
         outage: outage(&acks, began, ended).as_secs_f64(),

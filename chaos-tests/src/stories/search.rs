@@ -1,6 +1,7 @@
 //! Compares many stories at once. Each run is a process of its own, because it needs its own namespaces.
 
 use super::play::Outcome;
+use super::promises;
 use super::story::Story;
 use super::verdict::{self, Verdict};
 use anyhow::{Context, Result, ensure};
@@ -45,7 +46,12 @@ struct Comparison {
 
 impl Comparison {
     fn is_worse(&self) -> bool {
-        matches!(self.verdict, Verdict::Worse(_))
+        matches!(self.verdict, Verdict::Worse(_)) || self.is_broken()
+    }
+
+    fn is_broken(&self) -> bool {
+        let mut acts = self.story.acts.iter().zip(&self.ours);
+        acts.any(|(act, ours)| promises::broken(&self.story, act, ours).is_some())
     }
 
     fn lines(&self) -> String {
@@ -55,13 +61,17 @@ impl Comparison {
             if let Some(patronis) = self.patronis.get(index) {
                 text += &format!("\n        Patroni:      {patronis}");
             }
+            if let Some(guarantee) = promises::broken(&self.story, act, ours) {
+                text += &format!("\n        broken:       {guarantee}");
+            }
         }
         text
     }
 }
 
 impl Search {
-    /// Prints the result of each story, and their numbers. Returns whether all could run, and none was worse.
+    /// Prints the result of each story, and their numbers. Returns whether all could run, and none was worse or broke a
+    /// guarantee.
     ///
     /// # Errors
     /// When Patroni is not installed, or the process is not root.
@@ -96,7 +106,9 @@ impl Search {
         for same in words.chunk_by(|one, other| one == other) {
             println!("{:>4} {}", same.len(), same.first().unwrap_or(&""));
         }
-        Ok(!words.contains(&"WORSE") && !words.contains(&"FAILED"))
+        Ok(!["BROKEN", "WORSE", "FAILED"]
+            .iter()
+            .any(|word| words.contains(word)))
     }
 
     /// Prints the result of a story, and returns the word for it.
@@ -111,10 +123,11 @@ impl Search {
     fn judge(&self, story: &Story) -> Result<(&'static str, String)> {
         let first = self.both(story, self.only_worse)?;
         let word = match first.verdict {
+            _ if first.is_broken() => "BROKEN",
             Verdict::Worse(index) => match self.repeat(story, index)? {
                 Some(short) => {
                     return Ok((
-                        "WORSE",
+                        if short.is_broken() { "BROKEN" } else { "WORSE" },
                         format!("{}\n  again: {}", first.lines(), short.lines()),
                     ));
                 }
@@ -180,7 +193,7 @@ impl Search {
             .arg(std::env::current_exe()?);
         command.args((program == "patroni").then_some("--patroni"));
         if let Some(dir) = &self.logs {
-            let name = story.to_string().replace([':', ','], "").replace(' ', "_");
+            let name = story.to_string().replace(": ", "/").replace(' ', "_");
             command.arg("--logs").arg(dir.join(name).join(program));
         }
         let output = command.arg("play").arg(story.to_string()).output();

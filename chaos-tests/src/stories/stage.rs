@@ -1,7 +1,8 @@
 //! The cluster of a story, and its machines.
 
+use super::habits::{self, AGENT_USER, Habit};
 use super::story::{Commits, Etcd, Story};
-use crate::netns::{Cut, Network, SUBNET};
+use crate::netns::{Cut, Network};
 use crate::ports::{self, Ports};
 use crate::steps::BOOTSTRAP_LIMIT;
 use crate::{Binaries, Builder, Cluster, Member, Settled, wait, workload};
@@ -17,13 +18,10 @@ const STOP_LIMIT: Duration = Duration::from_secs(30);
 /// Many stories share the machine, so they check their clusters rarely.
 pub const POLL: Duration = Duration::from_secs(1);
 
-/// The agents' superuser. The clients have another one, so that `pg_hba` can tell them apart.
-const AGENT_USER: &str = "agent";
-
 pub struct Stage {
     pub cluster: Cluster,
     pub network: Network,
-    story: Story,
+    pub story: Story,
 }
 
 /// The indexes of the members that an act concerns, by their roles at its beginning.
@@ -46,17 +44,19 @@ impl Cast {
             spare: spare.copied().unwrap_or(standby),
         })
     }
-}
 
-/// `postgresql.pg_hba`. Passwords would cost more CPU time than all the rest of a story.
-fn access_rules(story: &Story, admits_agents: bool) -> Value {
-    let method = if admits_agents { "trust" } else { "reject" };
-    let local = if story.foreign { "reject" } else { "trust" };
-    json!([
-        format!("host replication all samehost {local}"),
-        format!("host all {AGENT_USER} {SUBNET} {method}"),
-        format!("host all,replication all {SUBNET} trust"),
-    ])
+    /// The roles after an event that may have changed the leader.
+    pub async fn after_event(mut self, stage: &Stage) -> Self {
+        for (index, member) in stage.cluster.members().iter().enumerate() {
+            if member.check("/primary").await == Some(200) {
+                if self.standby == index {
+                    self.standby = self.leader;
+                }
+                self.leader = index;
+            }
+        }
+        self
+    }
 }
 
 fn builder(story: &Story, binaries: Binaries) -> Builder {
@@ -75,14 +75,14 @@ fn builder(story: &Story, binaries: Binaries) -> Builder {
         });
         settings.local = json!({
             "bootstrap": {
-                "initdb": [{ "locale": "C" }, { "wal-segsize": "1" }, "data-checksums"],
+                "initdb": habits::initdb(None),
                 "post_bootstrap": "psql -c 'SET synchronous_commit = local; CREATE USER postgres SUPERUSER'",
             },
             "postgresql": {
                 "authentication": { "superuser": { "username": AGENT_USER } },
                 "basebackup": { "checkpoint": "fast" },
                 "parameters": { "shared_buffers": "8MB" },
-                "pg_hba": access_rules(story, true),
+                "pg_hba": habits::access_rules(&story.habits, true),
                 "pre_promote": script("promotion-refused"),
                 "callbacks": { "on_start": callback, "on_stop": callback, "on_role_change": callback },
             },
@@ -95,7 +95,7 @@ impl Stage {
     pub async fn start(story: &Story, binaries: Binaries) -> Result<Self> {
         let ports = Ports::block(31_000);
         let etcds = if story.etcd == Etcd::Apart { 1 } else { 3 };
-        let network = Network::build(&ports, story.members, etcds)?;
+        let network = Network::with_wires(&ports, story.members, etcds, story.wire)?;
         let mut builder = builder(story, binaries).members(story.members).etcds(etcds);
         if story.etcd == Etcd::OnMembers {
             for index in 0..etcds.min(story.members) {
@@ -109,6 +109,7 @@ impl Stage {
         let cluster = builder.disks(true).prepare()?;
         // The clients connect to the members directly.
         cluster.haproxy().signal(Signal::SIGKILL)?;
+        habits::adopt(&cluster, &story.habits)?;
         cluster.start_etcd().await?;
         let stage = Self {
             cluster,
@@ -120,17 +121,13 @@ impl Stage {
         stage.boot_all()?;
         let leader = stage.healthy(BOOTSTRAP_LIMIT).await?.leader;
         workload::create_table(stage.member(leader)?.postgres_port).await?;
-        for member in stage.cluster.members().iter().filter(|_| story.foreign) {
-            let (path, moved) = (member.data_dir(), member.data_dir().with_file_name("moved"));
-            std::fs::rename(&path, &moved)?;
-            std::os::unix::fs::symlink(&moved, &path)?;
-        }
+        habits::live_in(&stage.cluster, &story.habits)?;
         Ok(stage)
     }
 
     /// `postgresql.pg_hba` of these hosts.
     pub fn access_rules(&self, admits_agents: bool) -> Value {
-        access_rules(&self.story, admits_agents)
+        habits::access_rules(&self.story.habits, admits_agents)
     }
 
     pub fn member(&self, index: usize) -> Result<&Member> {
@@ -149,7 +146,9 @@ impl Stage {
             if settled.replicas.len() + 1 < self.cluster.members().len() {
                 return Err("an agent has exited".to_owned());
             }
-            if self.story.commits == Commits::Quorum && settled.synchronous != settled.replicas {
+            let is_tagged = self.story.has(Habit::Tags) && self.story.members > 2;
+            let voters = settled.replicas.len() - usize::from(is_tagged);
+            if self.story.commits == Commits::Quorum && settled.synchronous.len() < voters {
                 return Err("a standby is no voter".to_owned());
             }
             Ok(settled)

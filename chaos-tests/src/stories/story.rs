@@ -1,5 +1,7 @@
 //! The layout and the steps of a story, and their text.
 
+use super::habits::Habit;
+use crate::wire::Wire;
 use anyhow::{Context, Error, Result, ensure};
 use clap::ValueEnum;
 use std::fmt;
@@ -30,6 +32,8 @@ pub enum Condition {
     Paused,
     /// The last standby is shut down.
     Maintenance,
+    /// The standby has just made a restartpoint, so its control file is newer than those of the other standbys.
+    StandbyRestartpoint,
     /// Sessions of the superuser take all connections.
     StandbyFull,
     LeaderFull,
@@ -45,6 +49,8 @@ pub enum Condition {
     WrongParameter,
     /// `pg_hba` rejects the agents.
     WrongAccess,
+    /// The standby has received no WAL for the last seconds.
+    StandbyLags,
 }
 
 /// A fault, or a command of an operator.
@@ -59,7 +65,11 @@ pub enum Event {
     AllReboot,
     LeaderAgentCrashes,
     PostmasterCrashes,
+    /// The machine reaches neither etcd nor the other members, but clients reach it.
     LeaderIsolated,
+    StandbyIsolated,
+    AllIsolated,
+    LeaderLosesEtcd,
     EtcdStalls,
     /// `pg_ctl stop` on the leader.
     StopByHand,
@@ -74,67 +84,96 @@ pub enum Event {
     StandbyReverted,
     /// The standby's data is replaced by a base backup without WAL.
     StandbyRestored,
+    /// The standby's data is replaced by an older backup, which is first tested as a primary.
+    StandbyTried,
 }
 
-/// An event and its conditions. It begins with a healthy cluster, and ends with the repair of all faults.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Act {
-    pub conditions: Vec<Condition>,
+impl Event {
+    /// Whether a [`Step`] can say how long it lasts.
+    pub fn takes_time(self) -> bool {
+        use Event::{Failover, LeaderAgentCrashes, PostmasterCrashes, Reinitialize, Restart};
+        use Event::{RestartByHand, StandbyRestored, StopByHand, Switchover};
+        let momentary = [
+            LeaderAgentCrashes,
+            PostmasterCrashes,
+            StopByHand,
+            RestartByHand,
+            Switchover,
+            Failover,
+            Restart,
+            Reinitialize,
+            StandbyRestored,
+        ];
+        !momentary.contains(&self)
+    }
+
+    /// Whether a member loses its data, or gets older data.
+    pub fn replaces_data(self) -> bool {
+        use Event::{LeaderReverted, Reinitialize, StandbyRestored, StandbyReverted, StandbyTried};
+        matches!(
+            self,
+            Reinitialize | LeaderReverted | StandbyReverted | StandbyRestored | StandbyTried
+        )
+    }
+
+    /// Whether the primary stops, whatever its agent does.
+    pub fn stops_primary(self) -> bool {
+        use Event::{AllLosePower, AllReboot, LeaderLosesPower, LeaderReboots, LeaderReverted};
+        use Event::{Failover, PostmasterCrashes, Restart, RestartByHand, StopByHand, Switchover};
+        matches!(
+            self,
+            LeaderLosesPower | AllLosePower | LeaderReboots | AllReboot | LeaderReverted
+        ) || matches!(
+            self,
+            PostmasterCrashes | StopByHand | RestartByHand | Switchover | Failover | Restart
+        )
+    }
+}
+
+/// An event, and its time. As text: `leader-isolated for 10s`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Step {
     pub event: Event,
-    /// How long an isolation lasts, if not as long as other faults. As text: `leader-isolated for 10s`.
+    /// How long the fault lasts, or how old the snapshot or the backup is. Each event has a default.
     pub lasts: Option<Duration>,
 }
 
-/// A layout, and what happens to it. As text: `3 quorum apart: standby-full leader-loses-power, switchover`.
+/// Events and their conditions. An act begins with a healthy cluster, and ends with the repair of all faults. Its events
+/// follow each other without a recovery. As text: `paused leader-reboots then switchover`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Act {
+    pub conditions: Vec<Condition>,
+    pub steps: Vec<Step>,
+}
+
+impl Act {
+    pub fn has(&self, event: Event) -> bool {
+        self.steps.iter().any(|step| step.event == event)
+    }
+}
+
+/// A layout, and what happens to it. As text: `3 quorum apart tls delay=5ms: standby-full leader-loses-power, switchover`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Story {
     pub(super) members: u16,
     pub(super) commits: Commits,
     pub(super) etcd: Etcd,
-    /// The hosts are not set up as the manual does it: they admit no local replication login, and each data directory
-    /// was moved behind a symbolic link. As text: `3 quorum apart foreign: …`.
-    pub(super) foreign: bool,
+    pub(super) habits: Vec<Habit>,
+    /// The cable of each member. As text: `delay=5ms loss=1%`.
+    pub(super) wire: Wire,
     pub(super) acts: Vec<Act>,
 }
 
-fn draw<T: Copy>(rng: &mut fastrand::Rng, all: &[T]) -> T {
-    *rng.choice(all).expect("no list of choices is empty")
-}
-
 impl Story {
-    /// A story of three to six steps, which are conditions and events.
-    pub fn of_seed(seed: u64) -> Self {
-        let rng = &mut fastrand::Rng::with_seed(seed);
-        let mut story = Self {
-            members: draw(rng, &[2, 2, 2, 3, 3, 3, 5]),
-            commits: draw(rng, Commits::value_variants()),
-            etcd: draw(rng, &[Etcd::Apart, Etcd::Apart, Etcd::OnMembers]),
-            foreign: false,
-            acts: Vec::new(),
-        };
-        let mut steps_left = rng.usize(3..=6);
-        while steps_left > 0 {
-            let mut conditions = Condition::value_variants().to_vec();
-            rng.shuffle(&mut conditions);
-            conditions.truncate(draw(rng, &[0, 1, 1, 2, 2]).min(steps_left - 1));
-            // In the order of the declaration, no condition takes a login that a later one needs.
-            conditions.sort_by_key(|condition| *condition as u8);
-            steps_left -= conditions.len() + 1;
-            let event = draw(rng, Event::value_variants());
-            story.acts.push(Act {
-                conditions,
-                event,
-                lasts: None,
-            });
-        }
-        story
+    pub(super) fn has(&self, habit: Habit) -> bool {
+        self.habits.contains(&habit)
     }
 
     /// The same layout with other acts.
     pub(super) fn with(&self, acts: &[Act]) -> Self {
         Self {
             acts: acts.to_vec(),
-            ..*self
+            ..self.clone()
         }
     }
 }
@@ -152,28 +191,57 @@ fn parse<T: ValueEnum>(word: Option<&str>) -> Result<T> {
     })
 }
 
+/// The number in a word such as `delay=5ms`, if the word begins so.
+fn number<T: FromStr>(word: &str, before: &str, unit: &str) -> Result<Option<T>> {
+    let Some(text) = word.strip_prefix(before) else {
+        return Ok(None);
+    };
+    let number = text.strip_suffix(unit).and_then(|text| text.parse().ok());
+    number
+        .map(Some)
+        .with_context(|| format!("{word:?} does not have the form {before}10{unit}"))
+}
+
 impl fmt::Display for Act {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for condition in &self.conditions {
             write!(f, "{} ", name(condition))?;
         }
-        f.write_str(&name(&self.event))?;
-        self.lasts
-            .map_or(Ok(()), |lasts| write!(f, " for {}s", lasts.as_secs()))
+        let text = |step: &Step| match step.lasts {
+            Some(lasts) => format!("{} for {}s", name(&step.event), lasts.as_secs()),
+            None => name(&step.event),
+        };
+        f.write_str(
+            &self
+                .steps
+                .iter()
+                .map(text)
+                .collect::<Vec<_>>()
+                .join(" then "),
+        )
     }
 }
 
 impl fmt::Display for Story {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let acts: Vec<String> = self.acts.iter().map(Act::to_string).collect();
-        let (commits, etcd) = (name(&self.commits), name(&self.etcd));
-        let hosts = if self.foreign { " foreign" } else { "" };
         write!(
             f,
-            "{} {commits} {etcd}{hosts}: {}",
+            "{} {} {}",
             self.members,
-            acts.join(", ")
-        )
+            name(&self.commits),
+            name(&self.etcd)
+        )?;
+        for habit in &self.habits {
+            write!(f, " {}", name(habit))?;
+        }
+        if !self.wire.delay.is_zero() {
+            write!(f, " delay={}ms", self.wire.delay.as_millis())?;
+        }
+        if self.wire.loss_percent > 0 {
+            write!(f, " loss={}%", self.wire.loss_percent)?;
+        }
+        let acts: Vec<String> = self.acts.iter().map(Act::to_string).collect();
+        write!(f, ": {}", acts.join(", "))
     }
 }
 
@@ -181,29 +249,28 @@ impl FromStr for Act {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self> {
-        let (text, lasts) = match text.split_once(" for ") {
-            Some((text, time)) => {
-                let seconds = time
-                    .trim()
-                    .trim_end_matches('s')
-                    .parse()
-                    .context("a time has the form `for 10s`")?;
-                (text, Some(Duration::from_secs(seconds)))
+        let (mut conditions, mut steps) = (Vec::new(), Vec::new());
+        for text in text.split(" then ") {
+            let (text, lasts) = match text.split_once(" for ") {
+                Some((text, time)) => {
+                    (text, number(time.trim(), "", "s")?.map(Duration::from_secs))
+                }
+                None => (text, None),
+            };
+            let mut words = text.split_whitespace();
+            let event: Event = parse(words.next_back())?;
+            ensure!(
+                lasts.is_none() || event.takes_time(),
+                "{} takes no time",
+                name(&event)
+            );
+            for word in words {
+                ensure!(steps.is_empty(), "conditions come before the first event");
+                conditions.push(parse(Some(word))?);
             }
-            None => (text, None),
-        };
-        let mut words = text.split_whitespace();
-        let event = parse(words.next_back())?;
-        ensure!(
-            lasts.is_none() || event == Event::LeaderIsolated,
-            "only leader-isolated takes a time"
-        );
-        let conditions = words.map(Some).map(parse).collect::<Result<_>>()?;
-        Ok(Self {
-            conditions,
-            event,
-            lasts,
-        })
+            steps.push(Step { event, lasts });
+        }
+        Ok(Self { conditions, steps })
     }
 }
 
@@ -214,15 +281,24 @@ impl FromStr for Story {
         let form =
             "a story has the form `3 quorum apart: standby-full leader-loses-power, switchover`";
         let (layout, acts) = text.split_once(':').context(form)?;
-        let mut words = layout.split_whitespace().peekable();
-        let story = Self {
+        let mut words = layout.split_whitespace();
+        let mut story = Self {
             members: words.next().unwrap_or_default().parse().context(form)?,
             commits: parse(words.next())?,
             etcd: parse(words.next())?,
-            foreign: words.next_if_eq(&"foreign").is_some(),
+            habits: Vec::new(),
+            wire: Wire::default(),
             acts: acts.split(',').map(str::parse).collect::<Result<_>>()?,
         };
-        ensure!(words.next().is_none(), form);
+        for word in words {
+            if let Some(millis) = number(word, "delay=", "ms")? {
+                story.wire.delay = Duration::from_millis(millis);
+            } else if let Some(percent) = number(word, "loss=", "%")? {
+                story.wire.loss_percent = percent;
+            } else {
+                story.habits.push(parse(Some(word))?);
+            }
+        }
         ensure!(
             (2..=5).contains(&story.members),
             "a story has 2 to 5 members"
@@ -236,13 +312,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_story_has_three_to_six_steps_and_can_be_repeated_from_its_text() {
-        for story in (0..200).map(Story::of_seed) {
-            let steps: usize = story.acts.iter().map(|act| act.conditions.len() + 1).sum();
-            assert!((3..=6).contains(&steps), "{story}");
-            assert_eq!(story.to_string().parse().ok(), Some(story));
-        }
-        let text = "2 async apart foreign: paused leader-isolated for 10s, switchover";
+    fn a_story_is_read_from_its_text_and_a_mistake_is_named() {
+        let text = "2 async apart tls delay=5ms loss=1%: paused leader-isolated for 10s then restart, switchover";
         assert_eq!(text.parse::<Story>().unwrap().to_string(), text);
+        for (text, cause) in [
+            ("2 on apart delay=5: restart", "the form delay=10ms"),
+            ("2 on apart: restart for 3s", "restart takes no time"),
+            (
+                "2 on apart: restart then paused restart",
+                "before the first",
+            ),
+        ] {
+            let error = text.parse::<Story>().unwrap_err().to_string();
+            assert!(error.contains(cause), "{error}");
+        }
     }
 }

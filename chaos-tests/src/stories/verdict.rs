@@ -1,4 +1,5 @@
 //! Compares the outcomes of two programs. Safety counts first, then the need for an operator, then time.
+//! A restart of the primary is needless if it has not shortened the outage.
 
 use super::play::Outcome;
 use super::story::{Commits, Story};
@@ -21,7 +22,7 @@ pub enum Verdict {
 }
 
 /// For each kind of harm, the most serious first: whether `one` has suffered more of it than `other`.
-fn harms(commits: Commits, one: &Outcome, other: &Outcome) -> [bool; 4] {
+fn harms(commits: Commits, one: &Outcome, other: &Outcome) -> [bool; 5] {
     let in_flight = if commits == Commits::Async {
         ROWS_IN_FLIGHT
     } else {
@@ -32,6 +33,7 @@ fn harms(commits: Commits, one: &Outcome, other: &Outcome) -> [bool; 4] {
         one.needs_operator.is_some() && other.needs_operator.is_none(),
         one.refused.is_some() && other.refused.is_none(),
         one.outage > other.outage * 1.1 + OUTAGE_TOLERANCE,
+        one.restarted && !other.restarted,
     ]
 }
 
@@ -86,6 +88,15 @@ mod tests {
                 "{ours:?}"
             );
         }
+        let restarted = |outage| Outcome {
+            restarted: true,
+            ..of(0, outage)
+        };
+        let verdict = |outage| compare(&story, &[restarted(outage)], &[of(0, 20.0)]);
+        assert_eq!(
+            [verdict(6.0), verdict(19.0)],
+            [Verdict::Better, Verdict::Worse(0)]
+        );
         assert_eq!(acts_in_doubt(&story, &[of(1, 0.0), of(0, 2.0)]), 1);
     }
 }

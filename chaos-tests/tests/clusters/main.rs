@@ -24,7 +24,6 @@ mod pause;
 mod poolers;
 mod procedures;
 mod quiet_lease;
-mod random;
 mod relay;
 mod restore;
 mod routing;

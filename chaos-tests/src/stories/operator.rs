@@ -1,0 +1,78 @@
+//! An operator who runs the commands that `gardenctl explain` names.
+
+use super::play::RECOVERY_LIMIT;
+use super::stage::Stage;
+use anyhow::{Context, Result};
+use serde::{Deserialize, Serialize};
+
+/// The commands that repair something, the most urgent first.
+const REMEDIES: [&str; 4] = ["restart", "failover", "resume", "reinit"];
+
+/// What the operator has done, and achieved.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Repair {
+    pub commands: Vec<String>,
+    /// Whether the advice said that commits may be lost.
+    pub was_warned: bool,
+    /// Acknowledged rows that were missing only afterwards.
+    pub lost: usize,
+    /// Why the cluster is not healthy afterwards.
+    pub failure: Option<String>,
+}
+
+/// The arguments of the most urgent command in this output.
+fn remedy(explained: &str) -> Option<Vec<&str>> {
+    let quoted = explained.split('`').skip(1).step_by(2);
+    let commands = quoted.filter_map(|text| text.strip_prefix("gardenctl "));
+    let commands: Vec<Vec<&str>> = commands.map(|text| text.split(' ').collect()).collect();
+    REMEDIES.iter().find_map(|name| {
+        let is_it = |words: &&Vec<&str>| words.first() == Some(name);
+        commands.iter().find(is_it).cloned()
+    })
+}
+
+impl Repair {
+    /// Follows the advice until the cluster is healthy. Each member may need one command.
+    pub async fn of(stage: &Stage) -> Self {
+        let mut repair = Self::default();
+        for _ in stage.all() {
+            repair.failure = match repair.follow_advice(stage).await {
+                Ok(()) => stage.healthy(RECOVERY_LIMIT).await.err(),
+                Err(error) => Some(error),
+            }
+            .map(|error| format!("{error:#}"));
+            if repair.failure.is_none() {
+                break;
+            }
+        }
+        repair
+    }
+
+    async fn follow_advice(&mut self, stage: &Stage) -> Result<()> {
+        let (_, explained) = stage.cluster.ctl(&["explain"]).await?;
+        let words = remedy(&explained);
+        let mut words = words.with_context(|| format!("explain names no command:\n{explained}"))?;
+        self.was_warned |= explained.contains("commits may be lost");
+        self.commands.push(words.join(" "));
+        if words.first() != Some(&"resume") {
+            words.push("--force");
+        }
+        let done = stage.cluster.ctl_ok(&words).await;
+        done.map(drop).context(explained.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn writes_are_restored_before_a_standby_is_repaired() {
+        let text = "Run `gardenctl reinit garden node2`. See `gardenctl doctor`, or run `gardenctl failover garden`.";
+        assert_eq!(remedy(text), Some(vec!["failover", "garden"]));
+        assert_eq!(
+            remedy("See `gardenctl doctor`, then gardenctl reinit."),
+            None
+        );
+    }
+}
