@@ -23,6 +23,7 @@ mod plan;
 mod plot;
 mod record;
 pub mod report;
+mod resources;
 mod verdicts;
 mod watch;
 
@@ -144,7 +145,7 @@ impl Chaos {
         Ok(())
     }
 
-    /// Runs random faults for this time.
+    /// Runs random faults for this time. Prints the use of resources at first, and after each chapter.
     ///
     /// # Errors
     /// When the cluster has become unusable, and its replacement fails too.
@@ -157,10 +158,12 @@ impl Chaos {
             plan.favour_power_cuts();
         }
         let end = Instant::now() + time;
+        println!("{}", resources::describe(&self.cluster).await);
         while Instant::now() < end {
             let chapter_end = end.min(Instant::now() + CHAPTER);
             let mut next = || (Instant::now() < chapter_end).then(|| plan.next())?;
             self.chapter(&mut next).await?;
+            println!("{}", resources::describe(&self.cluster).await);
         }
         Ok(())
     }
