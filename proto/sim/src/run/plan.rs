@@ -187,6 +187,29 @@ impl Plan {
         }
     }
 
+    /// The same faults on a cluster with the default lease and timeouts. They begin later and last longer by the factor
+    /// `stretch`, because that lease is longer than those of the profiles.
+    pub fn with_default_timing(mut self, stretch: u64, nursery: &mut Nursery) -> Self {
+        let before = nursery.primary(&self.shape);
+        self.shape.profile = "";
+        self.shape.quiet = true;
+        let after = nursery.primary(&self.shape);
+        // Another member may win the bootstrap now, and takes the former primary's part.
+        let recast = |node: usize| match node {
+            _ if self.birth => node,
+            _ if node == before => after,
+            _ if node == after => before,
+            _ => node,
+        };
+        for fault in &mut self.faults {
+            fault.at *= stretch;
+            fault.lasts *= stretch;
+            fault.node = recast(fault.node);
+            fault.other = recast(fault.other);
+        }
+        self
+    }
+
     pub(super) fn has(&self, kind: Kind) -> bool {
         self.faults.iter().any(|fault| fault.kind == kind)
     }

@@ -244,6 +244,21 @@ fn plans_that_failed_once_pass() {
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
+#[test]
+#[ignore = "long: part of `schedules`"]
+fn plans_that_failed_once_pass_with_the_default_timing() {
+    let mut nursery = Nursery::default();
+    let mut failures = Vec::new();
+    for (what, plan) in sim::regressions::plans() {
+        for stretch in 1..=3 {
+            let plan = plan.clone().with_default_timing(stretch, &mut nursery);
+            let failed = run(&plan, &mut nursery, false).new_failure();
+            failures.extend(failed.map(|why| format!("{what}, stretched by {stretch}: {why}")));
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
 /// Runs `runs` schedules from seed `from` on, unless the environment says otherwise, and fails if one of them does.
 fn run_schedules(from: u64, runs: u64) -> Total {
     let from = number("SIM_FROM").unwrap_or(from);
