@@ -130,6 +130,6 @@ create trigger announce after insert on sales.leads for each row execute functio
 -- PostgreSQL prints these differently after a restore, or in a later version.
 create table sales.notes(kind varchar(9) check (kind in ('call', 'visit')), n int check (n between 1 and 9 and n <> 5), json json);
 create function sales.label(n int) returns text language sql immutable as $$ select 'No. ' || n::text $$;
-create table sales.invoices(n int, label text generated always as (sales.label(n)) stored);
+create table sales.invoices(n int primary key, label text generated always as (sales.label(n)) stored);
 insert into sales.invoices values (1);
 create view sales.calls as select kind, n from sales.notes where kind = 'call' union all select 'none', 0;
