@@ -28,8 +28,10 @@ def sql(statements: str) -> str:
 
 def call(method: str, path: str, body: object = None, token: str = key) -> tuple[int, object]:
     headers = {"apikey": key, "Authorization": f"Bearer {token}", "x-upsert": "true"}
+    # Like real clients, send a GET without a body: HAProxy repeats no request whose body arrives after its headers.
+    data = None if body is None else json.dumps(body).encode()
     try:
-        with urllib.request.urlopen(urllib.request.Request(os.environ["GATEWAY"] + path, json.dumps(body).encode(), headers, method=method), timeout=60) as response:
+        with urllib.request.urlopen(urllib.request.Request(os.environ["GATEWAY"] + path, data, headers, method=method), timeout=60) as response:
             return response.status, json.load(response)
     except urllib.error.HTTPError as error:
         return error.code, None
