@@ -51,6 +51,17 @@ drill_finds() {
     grep -qx "$1" "$work/quiet.log" || die "the drill follows another timeline: $(cat "$work/quiet.log")"
 }
 
+# The way to get a single table back, with the commands that the drill prints.
+drill_keeps_table() {
+    local dump removal
+    quietly "$stack/scripts/restore-drill" --keep
+    read -ra dump < <(sed -n 's/.*to dump a table: \(.*\)TABLE$/\1chapters/p' "$work/quiet.log")
+    read -ra removal < <(sed -n 's/.*remove it with //p' "$work/quiet.log")
+    "${dump[@]}" >"$work/chapters.sql" || true
+    quietly "${removal[@]}"
+    grep -qx c "$work/chapters.sql" || die "no table can be dumped from the drill's container"
+}
+
 # interrupted_at TEXT CHAPTER: presses Ctrl-C when the restore prints this text.
 interrupted_at() {
     local pid
@@ -86,7 +97,7 @@ restores() {
 
     refuses_time '2027-01-03 04:2o' 'is not a time'
     refuses_time '2999-01-01 00:00' 'in the future'
-    refuses_time '2020-01-01 00:00' 'unable to find backup set'
+    refuses_time '2020-01-01 00:00' 'no backup from before'
     restores_to a
     has_chapters a
     restores_to b
@@ -108,6 +119,7 @@ restores() {
     quietly docker exec gardenos-postgres-1-prod gardenctl restore --finish --force
     quietly "$stack/scripts/backup" check
     drill_finds abc
+    drill_keeps_table
     standby=$(($(leader) % 3 + 1))
     quietly timeout 300 "$stack/scripts/replace-node" "$standby"
     restores_to c
