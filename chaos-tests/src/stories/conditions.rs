@@ -69,13 +69,27 @@ fn reconfigure(stage: &Stage, section: Value) -> Result<()> {
     Ok(())
 }
 
-async fn set_pause(stage: &Stage, pause: bool) -> Result<()> {
+pub async fn set_pause(stage: &Stage, pause: bool) -> Result<()> {
     wait::until("the change of pause", 2 * NOTICED, || async {
         sleep(POLL).await;
         let written = stage.cluster.patch(json!({ "pause": pause })).await;
         written.map_err(|error| format!("{error:#}"))
     })
     .await
+}
+
+/// Returns when all members are paused.
+pub async fn pause(stage: &Stage) -> Result<()> {
+    set_pause(stage, true).await?;
+    for member in stage.cluster.members() {
+        wait::until("the pause", NOTICED, || async {
+            sleep(POLL / 2).await;
+            let status = member.document("/patroni").await.unwrap_or_default();
+            status.get("pause").map(drop).ok_or(status.to_string())
+        })
+        .await?;
+    }
+    Ok(())
 }
 
 impl Imposed {
@@ -102,15 +116,7 @@ impl Imposed {
         match condition {
             Condition::Paused => {
                 self.is_paused = true;
-                set_pause(stage, true).await?;
-                for member in stage.cluster.members() {
-                    wait::until("the pause", NOTICED, || async {
-                        sleep(POLL / 2).await;
-                        let status = member.document("/patroni").await.unwrap_or_default();
-                        status.get("pause").map(drop).ok_or(status.to_string())
-                    })
-                    .await?;
-                }
+                pause(stage).await?;
             }
             Condition::Maintenance => stage.shut_down(&[cast.spare])?,
             Condition::StandbyRestartpoint if standby.postmaster().is_some() => {

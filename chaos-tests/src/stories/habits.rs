@@ -1,6 +1,9 @@
 //! How other people set up their hosts. The habits come from public configurations for Patroni, and from the manuals of
 //! PostgreSQL and Debian.
 
+use super::conditions;
+use super::play::RECOVERY_LIMIT;
+use super::stage::Stage;
 use crate::binaries::server_account;
 use crate::builder::directory;
 use crate::netns::HUB;
@@ -32,7 +35,7 @@ pub enum Habit {
     Tls,
     /// `data_dir` is a symbolic link from the beginning.
     LinkedData,
-    /// The data was moved behind a symbolic link while the agent ran.
+    /// In pause, the data was moved behind a symbolic link, and PostgreSQL was restarted by hand.
     MovedData,
     /// `pg_wal` is a symbolic link.
     LinkedWal,
@@ -96,21 +99,32 @@ pub fn adopt(cluster: &Cluster, habits: &[Habit]) -> Result<()> {
 }
 
 /// Does what the owner has done since the cluster began to run.
-pub fn live_in(cluster: &Cluster, habits: &[Habit]) -> Result<()> {
-    for member in cluster.members() {
-        let path = member.data_dir();
-        if habits.contains(&Habit::MovedData) {
-            let moved = path.with_file_name("moved");
-            std::fs::rename(path.canonicalize()?, &moved)?;
-            if path.is_symlink() {
-                std::fs::remove_file(&path)?;
-            }
-            symlink(&moved, &path)?;
+pub async fn live_in(stage: &Stage) -> Result<()> {
+    let cluster = &stage.cluster;
+    if stage.story.has(Habit::MovedData) {
+        conditions::pause(stage).await?;
+        for member in cluster.members() {
+            move_data(member)?;
+            cluster.pg_ctl(member, &["restart"])?;
         }
-        // The set-up is old, so no power cut loses it.
-        nix::unistd::syncfs(std::fs::File::open(&path)?)?;
+        stage.healthy(RECOVERY_LIMIT).await?;
+        conditions::set_pause(stage, false).await?;
+    }
+    // The set-up is old, so no power cut loses it.
+    for member in cluster.members() {
+        nix::unistd::syncfs(std::fs::File::open(member.data_dir())?)?;
     }
     Ok(())
+}
+
+fn move_data(member: &Member) -> Result<()> {
+    let path = member.data_dir();
+    let moved = path.with_file_name("moved");
+    std::fs::rename(path.canonicalize()?, &moved)?;
+    if path.is_symlink() {
+        std::fs::remove_file(&path)?;
+    }
+    Ok(symlink(&moved, &path)?)
 }
 
 fn dynamic(settings: Value) -> Value {

@@ -121,7 +121,7 @@ impl Stage {
         stage.boot_all()?;
         let leader = stage.healthy(BOOTSTRAP_LIMIT).await?.leader;
         workload::create_table(stage.member(leader)?.postgres_port).await?;
-        habits::live_in(&stage.cluster, &story.habits)?;
+        habits::live_in(&stage).await?;
         Ok(stage)
     }
 
