@@ -54,6 +54,32 @@ fn a_clone_prefers_a_source_in_the_same_site() {
     assert_eq!(source(Some("south"), 0), follows("node1"));
 }
 
+/// A copy of a standby that has diverged has diverged, too, so each `reinit` would need another one.
+#[test]
+fn a_standby_on_another_timeline_is_not_cloned() {
+    let source = |timeline: u32| {
+        let mut asked = scene("node2", json!({}), json!({}));
+        for (name, role, timeline) in [("node1", "primary", 4), ("node3", "replica", timeline)] {
+            let (key, record) = member(name, role);
+            let mut record = object(serde_json::from_str(&record).expect("a member"));
+            record.insert("timeline".into(), json!(timeline));
+            record.insert("tags".into(), json!({"clonefrom": true}));
+            asked = asked.key(&key, Some(&Value::Object(record).to_string()));
+        }
+        let asked = asked.with(|scene| {
+            scene.o.requests.reinitialize = Some(RequestedReinit {
+                id: 9,
+                from_leader: false,
+            });
+        });
+        match asked.job().1 {
+            Some(Job::Reinitialize { source, .. }) => source,
+            other => panic!("{other:?}"),
+        }
+    };
+    assert_eq!([4, 3].map(source), [follows("node3"), follows("node1")]);
+}
+
 /// The retry delay grows up to a minute. An operator who requests `reinit` has presumably fixed the cause.
 #[test]
 fn a_requested_reinit_skips_the_retry_delay() {

@@ -174,9 +174,14 @@ pub fn target(cx: &Context, leader: &MemberName) -> Upstream {
 /// preferred.
 pub fn offers_copy(cx: &Context, leader: &MemberName) -> Option<MemberName> {
     let view = cx.view()?;
+    let leaders_timeline = cx.member(leader)?.timeline;
     let offers = view.members.iter().filter(|(name, entry)| {
+        // Such a member may have diverged, and so would its copy. At worst it only lags, and the leader does its work.
+        let timelines = entry.record.timeline.zip(leaders_timeline);
+        let is_on_another_timeline = timelines.is_some_and(|(its, leaders)| its != leaders);
         **name != cx.settings.me
             && *name != leader
+            && !is_on_another_timeline
             && entry.record.is_running()
             && entry.record.conn_url.is_some()
             && Tags(entry.record.tags.clone()).clonefrom()
