@@ -331,6 +331,21 @@ fn a_standby_whose_pre_promote_failed_keeps_serving_reads() {
     assert!(!disarms(JobEnd::Cancelled));
 }
 
+#[test]
+fn a_request_that_names_the_member_ends_its_wait_after_a_failed_promotion() {
+    let abstains = |request: Option<&str>| {
+        let scene = scene("node2", json!({}), json!({}))
+            .key("leader", None)
+            .key("failover", request)
+            .with(|scene| scene.m.candidacy.abstain(NOW + Duration::from_secs(9)));
+        scene.decide().1.candidacy.not_before().is_some()
+    };
+    assert!(abstains(None));
+    assert!(abstains(Some(r#"{"leader":"node1","member":"node3"}"#)));
+    assert!(!abstains(Some(r#"{"leader":"node1","member":"node2"}"#)));
+    assert!(!abstains(Some(r#"{"member":"node2"}"#)));
+}
+
 /// A standby that was restarted replays its own WAL, and does not know yet whether it is ahead of the leader.
 #[test]
 fn a_standby_connects_to_no_new_leader_before_it_knows_its_own_wal() {

@@ -204,6 +204,22 @@ fn former_primary_data_connects_only_after_the_comparison_has_succeeded() {
 }
 
 #[test]
+fn a_stopped_primary_on_the_leaders_timeline_starts_without_the_archive() {
+    let is_off = |state, timeline| {
+        let stopped = compared(LACKING).down().doubts().with(|scene| {
+            scene.o.lineage = None;
+            let control = scene.o.postgres.control.as_mut().expect("given");
+            (control.state, control.timeline) = (state, Timeline(timeline));
+        });
+        stopped.decide().0.standing.archive_off
+    };
+    assert!(is_off(ControlState::ShutDown, 1));
+    assert!(!is_off(ControlState::ShutDown, 2));
+    assert!(!is_off(ControlState::ShutDownInRecovery, 1));
+    assert!(!is_off(ControlState::InProduction, 1), "a base backup");
+}
+
+#[test]
 fn a_crashed_primary_whose_wal_cannot_be_read_recovers_before_it_writes() {
     let start = |wal_ends_by| {
         let crashed = scene("node1", json!({}), json!({})).down().with(|scene| {

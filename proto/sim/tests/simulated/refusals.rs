@@ -25,6 +25,23 @@ fn a_refused_switchover_leaves_a_leader() {
     }
 }
 
+/// The script works again when the second request arrives, less than `ttl` after its failure.
+#[test]
+fn a_switchover_does_not_fail_because_an_earlier_one_was_refused() {
+    for sync in ["off", "on", "quorum"] {
+        let faults = [
+            (PromotionRefused, 1, 0, 6_000),
+            (Switchover, 0, 1_000, 1),
+            (Switchover, 0, 24_000, 1),
+        ];
+        let plan = plan(2, sync, &faults);
+        let candidate = plan.faults[0].node;
+        with_seeds(5, plan, |run| {
+            run.reached("release-pre-promote") && run.leader == Some(candidate)
+        });
+    }
+}
+
 #[test]
 fn a_standby_with_all_wal_replaces_one_that_refuses() {
     for standby in [1, 2] {

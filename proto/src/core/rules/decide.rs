@@ -60,6 +60,7 @@ fn note_results(cx: &mut Context) {
     // After `finished`, so that a request whose job has just ended is no longer pending.
     requests::take_note(cx);
     hold::note_result(cx);
+    claim::note_request(cx);
 }
 
 /// Compares etcd and the local data with what this member has seen before (guarantees S3, S4, S23).

@@ -3,9 +3,10 @@
 //!
 //! The worst case: a standby that cannot connect to the new primary uses the archive `ttl` later.
 
+use super::{older_data, upstream};
 use crate::core::judge::tenure::Lock;
 use crate::core::rules::context::Context;
-use crate::core::seen::RewindState;
+use crate::core::seen::{ControlState, RewindState};
 use crate::dcs::MemberRecord;
 
 /// Sets [`Context::archive_off`].
@@ -26,8 +27,35 @@ pub fn take_note(cx: &mut Context) {
     let promotes =
         leader.is_some_and(|leader| matches!(leader.role.as_deref(), Some("replica" | "promoted")));
     cx.archive_off = promotes
+        || awaits_comparison(cx)
         || cx.memory.own_wal.reverted_from().is_some()
         || waited.is_some_and(|waited| waited < cx.settings.cluster.timing.ttl());
+}
+
+/// Whether the data may have run as a second primary on the leader's timeline. The leader's WAL file of the same name
+/// would replace ours, so that PostgreSQL could not find its checkpoint, nor could the comparison.
+///
+/// The worst case: an intact copy of a stopped primary uses the archive only after a leader has responded. If that
+/// leader is lost first, the copy stands for election without the archive's WAL.
+fn awaits_comparison(cx: &Context) -> bool {
+    let Some(control) = &cx.seen.postgres.control else {
+        return false;
+    };
+    let has_started_alone = is_off(cx)
+        && cx.alive()
+        && !cx.seen.postgres.upstream().streams()
+        && older_data::has_written(cx);
+    let Lock::Other(leader) = &cx.lock else {
+        return has_started_alone && matches!(cx.lock, Lock::Unknown(_));
+    };
+    let shares_timeline =
+        |its: &MemberRecord| its.is_primary() && its.timeline == Some(control.last_timeline());
+    // A base backup has the state of a running primary, and cannot start without the archive.
+    (has_started_alone || control.state == ControlState::ShutDown)
+        && cx.member(leader).is_some_and(shares_timeline)
+        && upstream::target(cx, leader).streams()
+        && upstream::needs_comparison(cx, leader)
+        && !cx.memory.rejoin.is_behind(leader)
 }
 
 /// The leader, if we are its running standby, and can do without our archive. A start cannot.

@@ -84,7 +84,7 @@ fn has_led_last(cx: &Context) -> bool {
 
 /// Whether this data may have written its last checkpoint itself. A real standby has only a leader's checkpoints, so if
 /// a leader lacks one of those, that leader has lost it.
-fn has_written(cx: &Context) -> bool {
+pub fn has_written(cx: &Context) -> bool {
     cx.seen.postgres.control.as_ref().is_some_and(|control| {
         control.state.is_of_a_primary()
             || cx.memory.own_wal.stopped_at() == Some(control.checkpoint)

@@ -105,6 +105,11 @@ impl Candidacy {
         self.not_before = Some(until);
     }
 
+    /// Ends the wait that [`Self::abstain`] has begun.
+    pub fn stand_again(&mut self) {
+        self.not_before = None;
+    }
+
     /// We release the lock after failed promotions, and compete again from scratch at `until`.
     pub fn stepped_aside(&mut self, until: MonoTime) {
         *self = Self::default();

@@ -75,6 +75,14 @@ pub fn just_listed(cx: &mut Context) -> Option<Reason> {
     ))
 }
 
+/// A request that names this member ends the wait of [`failed_lately`], because the leader stops for its candidate. The
+/// worst case: the promotion fails once more for each request.
+pub fn note_request(cx: &mut Context) {
+    if cx.is_named() && cx.tenure().is_none() {
+        cx.memory.candidacy.stand_again();
+    }
+}
+
 pub fn failed_lately(cx: &mut Context) -> Option<Reason> {
     let at = cx
         .memory

@@ -4,7 +4,7 @@
 mod bars;
 pub mod evidence;
 
-pub use bars::{granted_until, not_allowed, note_listing};
+pub use bars::{granted_until, not_allowed, note_listing, note_request};
 pub use evidence::{Complete, Excluded};
 
 use self::evidence::Exclusion;
