@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 /// The commands that repair something, the most urgent first.
 const REMEDIES: [&str; 4] = ["restart", "failover", "resume", "reinit"];
 
+/// How often the operator waits again for a clone, which takes minutes on a network that loses packets.
+const WAITS_FOR_A_CLONE: usize = 4;
+
 /// What the operator has done, and achieved.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Repair {
@@ -31,13 +34,26 @@ fn remedy(explained: &str) -> Option<Vec<&str>> {
     })
 }
 
+async fn recovery(stage: &Stage) -> Result<()> {
+    for _ in 0..WAITS_FOR_A_CLONE {
+        let Err(error) = stage.healthy(RECOVERY_LIMIT).await else {
+            return Ok(());
+        };
+        let (_, explained) = stage.cluster.ctl(&["explain"]).await?;
+        if !explained.contains("in progress: reinitialize") {
+            return Err(error);
+        }
+    }
+    stage.healthy(RECOVERY_LIMIT).await.map(drop)
+}
+
 impl Repair {
     /// Follows the advice until the cluster is healthy. Each member may need one command.
     pub async fn of(stage: &Stage) -> Self {
         let mut repair = Self::default();
         for _ in stage.all() {
             repair.failure = match repair.follow_advice(stage).await {
-                Ok(()) => stage.healthy(RECOVERY_LIMIT).await.err(),
+                Ok(()) => recovery(stage).await.err(),
                 Err(error) => Some(error),
             }
             .map(|error| format!("{error:#}"));

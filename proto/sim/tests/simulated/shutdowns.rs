@@ -2,7 +2,7 @@
 
 use super::fixed::with_seeds;
 use sim::clock::SEC;
-use sim::faults::Kind::Shutdown;
+use sim::faults::Kind::{CutPg, FilesBroken, Pause, PgCrash, Shutdown};
 use sim::run::presets::USUAL;
 use sim::run::{Plan, Shape};
 
@@ -43,4 +43,27 @@ fn a_leader_that_does_not_return_is_awaited_for_ttl() {
     with_seeds(3, plan, |run| {
         run.lost > 0 && (30 * SEC..45 * SEC).contains(&run.pause)
     });
+}
+
+#[test]
+fn a_leader_that_has_crashed_in_pause_gets_time_to_recover_after_it() {
+    let faults = [
+        (Pause, 0, 0, 30_000),
+        (CutPg, 0, 12_000, 5_000),
+        (PgCrash, 0, 14_000, 1),
+    ];
+    let plan = Plan::written(Shape::of(&USUAL, 2, "off"), &faults);
+    with_seeds(5, plan, |run| run.lost == 0);
+}
+
+/// The worst case of that wait.
+#[test]
+fn a_leader_that_cannot_start_after_a_pause_is_replaced() {
+    let faults = [
+        (Pause, 0, 0, 30_000),
+        (PgCrash, 0, 14_000, 1),
+        (FilesBroken, 0, 14_000, 200_000),
+    ];
+    let plan = Plan::written(Shape::of(&USUAL, 2, "off"), &faults);
+    with_seeds(5, plan, |run| run.pause < 30 * SEC);
 }

@@ -252,3 +252,22 @@ pub fn pause_just_ended(cx: &mut Context) -> Option<Reason> {
         "the pause has just ended: waiting for the last leader to renew its lease or to stop",
     ))
 }
+
+/// A leader that has crashed in pause may have asynchronous commits that we lack, and its agent starts it only after the
+/// pause. It gets the takeover wait to recover. The worst case: it cannot start, and is replaced that much later.
+pub fn crashed_in_pause(cx: &mut Context) -> Option<Reason> {
+    let (view, config) = (cx.view()?, &cx.settings.cluster);
+    let record = &view.record.as_ref()?.record;
+    let has_crashed = record.state == RecordState::Released
+        && record.final_position.is_none()
+        && record.owner != cx.settings.me
+        && view.member(&record.owner).is_some();
+    let until = cx.memory.paused_at? + Duration::from_millis(config.native.wait_ms);
+    if !has_crashed || config.is_synchronous() || cx.is_named() || cx.seen.now >= until {
+        return None;
+    }
+    cx.wake(until);
+    Some(not_allowed(
+        "the pause has just ended: waiting for the last leader to recover from its crash",
+    ))
+}

@@ -40,7 +40,7 @@ pub fn admit(cx: &mut Context, Excluded(why): Excluded) -> Result<Admitted, Reas
     }
     let needs_no_wait = cx.paused() || why == Exclusion::Operator;
     // Each condition, and whether this claim is exempt from it.
-    let table: [(Bar, bool); 9] = [
+    let table: [(Bar, bool); 10] = [
         (bars::failed_lately, false),
         (bars::obstacle, false),
         // This applies in pause, too, because a leader without etcd does not know of the pause.
@@ -50,6 +50,7 @@ pub fn admit(cx: &mut Context, Excluded(why): Excluded) -> Result<Admitted, Reas
         (bars::lock_deleted, needs_no_wait),
         (bars::lease_may_be_longer, needs_no_wait),
         (bars::pause_just_ended, needs_no_wait),
+        (bars::crashed_in_pause, needs_no_wait),
         (bars::not_in_failsafe, why == Exclusion::Operator),
         // The other kinds of exclusion do not rest on the end of the lease.
         (bars::just_listed, why != Exclusion::LockFree),
