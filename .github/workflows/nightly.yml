@@ -83,6 +83,7 @@ jobs:
           - packages
           - package-pages
           - debian-13
+          - kubernetes
     runs-on: ubuntu-24.04
     container:
       image: rust:1-bookworm

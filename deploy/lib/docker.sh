@@ -35,3 +35,12 @@ host_image() {
     base_image "$host_suite"
     docker build -q --build-arg "SUITE=$host_suite" -t "$image" "$project/deploy/$2" >/dev/null
 }
+
+# block PAGE HEADING [NUMBER]: prints the first code block below the heading that contains this text, or that block.
+block() {
+    awk -v heading="$2" -v wanted="${3:-1}" '
+        /^ *```/ { inside = !inside; if (inside && below) number++; next }
+        !inside && /^#/ { below = index($0, heading) }
+        inside && below && number == wanted { print; found = 1 }
+        END { if (!found) { print "echo the page has no such block; exit 1"; exit 1 } }' "$project/docs/$1"
+}

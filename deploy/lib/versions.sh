@@ -25,12 +25,13 @@ python_venv() {
     /usr/bin/python3 -m venv "$1" >&2
 }
 
-# conda PACKAGE=VERSION DIR: installs a program from conda-forge into a directory of its own; skipped if it exists.
+# conda 'PACKAGE=VERSION...' DIR: installs programs from conda-forge into a directory of their own; skipped if it exists.
 conda() {
-    local dir=$2
+    local dir=$2 packages
+    read -ra packages <<<"$1"
     [ -e "$dir/.complete" ] && return
     rm -rf "$dir"
-    micromamba create --yes --quiet --prefix "$dir" --override-channels --channel conda-forge "$1" >&2 || return
+    micromamba create --yes --quiet --prefix "$dir" --override-channels --channel conda-forge "${packages[@]}" >&2 || return
     touch "$dir/.complete"
 }
 

@@ -292,28 +292,31 @@ recovery_digest() { grep -E '^(BACKUP_(TYPE|S3_|CIPHER)|STORAGE_S3_|PG_MAJOR|JWT
 # Any other search_path would let the owner of a schema replace operators and functions, and run code as the superuser.
 safe_path='-c search_path=pg_catalog,pg_temp'
 
-# apply_passwords CONTAINER [PGOPTIONS]: gives the roles the passwords of the settings, in one transaction. Standard
-# input keeps them off command lines and out of logs. The socket needs no password.
+# password_statements: prints the psql script that gives the roles the passwords of the settings, in one transaction.
+password_statements() {
+    local role
+    printf "\\\\set password_postgres '%s'\n" "$(setting POSTGRES_PASSWORD)"
+    printf "\\\\set password_replicator '%s'\n" "$(setting REPLICATION_PASSWORD)"
+    printf "\\\\set password_rewinder '%s'\n" "$(setting REWIND_PASSWORD)"
+    cat "$stack/runtime/postgres-1/role-passwords.psql"
+    echo 'begin;'
+    for role in postgres replicator rewinder supabase_admin authenticator supabase_auth_admin supabase_storage_admin \
+        supabase_functions_admin pgbouncer gardenos_monitor; do
+        printf "alter role %s password :'password_%s';\n" "$role" "$role"
+    done
+    # These roles exist only after developer-settings has run.
+    for role in developer developer_rw developer_full; do
+        printf "\\\\set password_developer '%s'\n" "$(setting "${role^^}_PASSWORD")"
+        printf '%s\n' "select format('alter role %I password %L', rolname, :'password_developer')" \
+            "from pg_roles where rolname = 'gardenos_$role' \\gexec"
+    done
+    echo 'commit;'
+}
+password_options="$safe_path -c log_statement=none -c log_min_duration_statement=-1 -c log_min_error_statement=panic"
+
+# apply_passwords CONTAINER [PGOPTIONS]: standard input keeps the passwords off command lines. The socket needs none.
 apply_passwords() {
-    {
-        printf "\\\\set password_postgres '%s'\n" "$(setting POSTGRES_PASSWORD)"
-        printf "\\\\set password_replicator '%s'\n" "$(setting REPLICATION_PASSWORD)"
-        printf "\\\\set password_rewinder '%s'\n" "$(setting REWIND_PASSWORD)"
-        cat "$stack/runtime/postgres-1/role-passwords.psql"
-        echo 'begin;'
-        for role in postgres replicator rewinder supabase_admin authenticator supabase_auth_admin supabase_storage_admin \
-            supabase_functions_admin pgbouncer gardenos_monitor; do
-            printf "alter role %s password :'password_%s';\n" "$role" "$role"
-        done
-        # These roles exist only after developer-settings has run.
-        for role in developer developer_rw developer_full; do
-            printf "\\\\set password_developer '%s'\n" "$(setting "${role^^}_PASSWORD")"
-            printf '%s\n' "select format('alter role %I password %L', rolname, :'password_developer')" \
-                "from pg_roles where rolname = 'gardenos_$role' \\gexec"
-        done
-        echo 'commit;'
-    } | docker exec -i -e "PGOPTIONS=$safe_path -c log_statement=none -c log_min_duration_statement=-1 -c log_min_error_statement=panic ${2:-}" \
-        "$1" psql -U postgres -XAtq -v ON_ERROR_STOP=1 -d postgres -f -
+    password_statements | docker exec -i -e "PGOPTIONS=$password_options ${2:-}" "$1" psql -U postgres -XAtq -v ON_ERROR_STOP=1 -d postgres -f -
 }
 
 # send_mail ADDRESS SUBJECT TEXT [COMMAND...]: sends with the SMTP_ settings. COMMAND runs the client in a container.

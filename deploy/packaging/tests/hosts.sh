@@ -130,15 +130,6 @@ lose() {
     mapfile -t nodes < <(printf '%s\n' "${nodes[@]}" | grep -vx "${@/#/-e}")
 }
 
-# block PAGE HEADING [NUMBER]: prints the first code block below the heading that contains this text, or that block.
-block() {
-    awk -v heading="$2" -v wanted="${3:-1}" '
-        /^```/ { inside = !inside; if (inside && below) number++; next }
-        !inside && /^#/ { below = index($0, heading) }
-        inside && below && number == wanted { print; found = 1 }
-        END { if (!found) { print "echo the page has no such block; exit 1"; exit 1 } }' "$project/docs/$1"
-}
-
 # typed NODE SCRIPT: runs commands of a page, with the node's own name where the page asks for it. The output is in $work/NODE.
 typed() {
     on "$1" bash -euc "${2//me=node1/me=$1}" >"$work/$1" 2>&1 || die "on $1: $2"$'\n'"$(cat "$work/$1")"

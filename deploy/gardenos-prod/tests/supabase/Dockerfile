@@ -9,6 +9,8 @@ RUN apt-get update; \
     rm -rf /var/lib/apt/lists/*
 COPY *.py /usr/local/lib/stand-in/
 # Programs of the real images that commands and health checks name.
-RUN for program in stand-in auth postgrest imgproxy; do ln -s ../lib/stand-in/stand_in.py "/usr/local/bin/$program"; done
+RUN for program in stand-in auth postgrest imgproxy; do ln -s ../lib/stand-in/stand_in.py "/usr/local/bin/$program"; done; \
+    mkdir -p /app/bin; \
+    for program in migrate realtime server; do ln -s /usr/local/lib/stand-in/stand_in.py "/app/bin/$program"; done
 USER 65534
 CMD ["stand-in"]

@@ -4,6 +4,7 @@ import base64
 import contextlib
 import hashlib
 import json
+import os
 import random
 import struct
 import sys
@@ -63,10 +64,19 @@ class Realtime(Service):
         # (socket, topic) -> the subscriber's role, the requested changes, and when it joined.
         self.joined = {}
 
+    def run_entrypoint(self, program):
+        """The image's entrypoint uses sudo to run the programs `migrate` and `realtime`, and then starts `server`."""
+        if program == "stand-in" and os.geteuid() != 0:
+            sys.exit("sudo: the entrypoint needs root")
+        if program not in ("realtime", "server"):
+            self.database.run("create table if not exists tenants(external_id text primary key, jwt_secret text)",
+                              before=[(env["DB_AFTER_CONNECT_QUERY"],)])
+        if program not in ("migrate", "server"):
+            self.database.run("insert into _realtime.tenants values ('realtime-dev', '') on conflict do nothing")
+        if program in ("migrate", "realtime"):
+            sys.exit(0)
+
     def start(self):
-        self.database.run("create table if not exists tenants(external_id text primary key, jwt_secret text)",
-                          before=[(env["DB_AFTER_CONNECT_QUERY"],)])
-        self.database.run("insert into _realtime.tenants values ('realtime-dev', '') on conflict do nothing")
         threading.Thread(target=self.listen, daemon=True).start()
 
     def answer(self, request):

@@ -39,7 +39,8 @@ class Imgproxy(Service):
         self.port = int(env["IMGPROXY_BIND"].removeprefix(":"))
 
     def healthy(self):
-        return os.path.isdir(env["IMGPROXY_LOCAL_FILESYSTEM_ROOT"] + "var/lib/storage")
+        # On Kubernetes, files are only in a bucket.
+        return "KUBERNETES_SERVICE_HOST" in env or os.path.isdir(env["IMGPROXY_LOCAL_FILESYSTEM_ROOT"] + "var/lib/storage")
 
 
 class Meta(Service):
@@ -120,6 +121,8 @@ def main():
     Handler.service = SERVICES[env["STAND_IN"]]()
     if "--accepts" in sys.argv:
         sys.exit("\n".join(Handler.service.refuses()) or 0)
+    if isinstance(Handler.service, Realtime):
+        Handler.service.run_entrypoint(program)
     Handler.service.start()
     ports = [Handler.service.port]
     if hasattr(Handler.service, "admin_port"):

@@ -1,0 +1,94 @@
+# shellcheck shell=bash
+# What the scripts for Kubernetes share. Sourced after `say` and `die` are defined.
+# shellcheck disable=SC2154 # namespace is set by the script
+
+manifests=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd -P)
+
+# query TEMPLATE ARGUMENT...: `kubectl get` in the namespace, with a Go template.
+query() { kubectl --namespace "$namespace" --request-timeout 20s get "${@:2}" -o "go-template=$1"; }
+
+reach_cluster() {
+    local said
+    command -v kubectl >/dev/null || die "kubectl is missing"
+    said=$(query '{{.kind}}' nodes 2>&1) || die "kubectl cannot list the nodes: ${said##*$'\n'}"
+}
+
+# check_nodes: a lost node still counts, so that settings can be changed meanwhile.
+check_nodes() {
+    local version count
+    version=$(kubectl get --raw /version | sed -n 's/.*"minor": *"\([0-9]*\).*/\1/p')
+    [ "$version" -ge 31 ] || die "the manifests need Kubernetes 1.31 or later, and the cluster has 1.$version"
+    # shellcheck disable=SC2016 # variables of the template
+    count=$(query '{{range .items}}{{$mark := "x"}}{{range .spec.taints}}{{if ne .effect "PreferNoSchedule"}}
+        {{- if ne (printf "%.19s" .key) "node.kubernetes.io/"}}{{$mark = ""}}{{end}}{{end}}{{end}}{{$mark}}{{end}}' nodes)
+    [ "${#count}" -ge 3 ] || die "the three members need three nodes without taints, and the cluster has ${#count}"
+}
+
+# volumes: prints NAME CLAIM PHASE NODE for each volume that has belonged to the namespace. NODE is empty unless it is local.
+volumes() {
+    query '{{range .items}}{{if .spec.claimRef}}{{.spec.claimRef.namespace}} {{.metadata.name}} {{.spec.claimRef.name}} {{.status.phase}}
+        {{- with .spec.nodeAffinity}}{{range .required.nodeSelectorTerms}}{{range .matchExpressions}}
+        {{- if eq .key "kubernetes.io/hostname"}} {{index .values 0}}{{end}}{{end}}{{end}}{{end}}{{"\n"}}{{end}}{{end}}' persistentvolumes |
+        awk -v namespace="$namespace" '$1 == namespace && $3 ~ /^data-(etcd|postgres)-[0-9]+$/ {print $2, $3, $4, $5}'
+}
+
+# create_namespace: the volumes of a deleted namespace remain, but new claims would get empty ones. This reserves each
+# for the next claim of its name.
+create_namespace() {
+    local exists found twice volume
+    exists=$(query '{{.status.phase}}' namespace "$namespace" --ignore-not-found)
+    [ "$exists" != Terminating ] || die "the namespace $namespace is still being deleted: wait for that"
+    if [ -z "$exists" ]; then
+        found=$(volumes)
+        twice=$(cut -d ' ' -f 2 <<<"$found" | sort | uniq -d)
+        [ -z "$twice" ] || die "several volumes have belonged to ${twice//$'\n'/, }: delete the outdated ones from \`kubectl get pv\`"
+        while read -r volume _; do
+            [ -n "$volume" ] || continue
+            kubectl patch persistentvolume "$volume" -p '{"spec": {"claimRef": {"uid": null, "resourceVersion": null}}}' >/dev/null
+            say "the volume $volume is used again"
+        done <<<"$found"
+        kubectl create namespace "$namespace" >/dev/null
+    fi
+    kubectl label namespace "$namespace" --overwrite pod-security.kubernetes.io/enforce=restricted >/dev/null
+}
+
+# address_prefix WANTED: prints the first three numbers of the Services' addresses. By default, they stay, or else are the
+# first of the cluster's range, which Kubernetes assigns last.
+address_prefix() {
+    local address
+    [[ $1 =~ ^([0-9]+\.[0-9]+\.[0-9]+)?$ ]] || die "--addresses is '$1': expected three numbers such as 10.43.1"
+    [ -z "$1" ] || { echo "$1" && return; }
+    address=$(query '{{.spec.clusterIP}}' service haproxy --ignore-not-found)
+    [ -n "$address" ] || address=$(namespace=default query '{{.spec.clusterIP}}' service kubernetes)
+    [[ $address == *.* ]] || die "the cluster's Services have no IPv4 addresses"
+    echo "${address%.*}"
+}
+
+# copy_manifests DIR PREFIX PART...: Kustomize reads only relative paths. PREFIX replaces that of K3s's addresses.
+copy_manifests() {
+    local part
+    for part in "${@:3}"; do
+        cp -r "$manifests/$part" "$1"
+        sed -i "s/\b10\.43\.0\./$2./g" "$1/$part"/*.yaml
+    done
+}
+
+# secret_generators DIR: prints a generator for each directory in DIR/secrets. A change gives the Secret a new name,
+# which replaces its pods. Only the passwords change in place, because a reload reads them again.
+secret_generators() {
+    local secret file
+    echo 'secretGenerator:'
+    for secret in "$1"/secrets/*; do
+        echo "- name: ${secret##*/}"
+        [ "${secret##*/}" != passwords ] || echo '  options: {disableNameSuffixHash: true}'
+        echo '  files:'
+        for file in "$secret"/*; do echo "  - ${file#"$1"/}"; done
+    done
+}
+
+# replace_directory NEW DIR: only if Kustomize accepts it.
+replace_directory() {
+    kubectl kustomize "$1" >/dev/null || die "Kustomize refuses the manifests: $2 was not changed"
+    rm -rf "$2"
+    mv "$1" "$2"
+}
