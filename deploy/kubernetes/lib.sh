@@ -32,23 +32,26 @@ volumes() {
         awk -v namespace="$namespace" '$1 == namespace && $3 ~ /^data-(etcd|postgres)-[0-9]+$/ {print $2, $3, $4, $5}'
 }
 
-# create_namespace: the volumes of a deleted namespace remain, but new claims would get empty ones. This reserves each
-# for the next claim of its name.
+# reserve_volumes: the volumes of deleted claims remain, but new claims would get empty ones. This reserves each for the
+# next claim of its name.
+reserve_volumes() {
+    local orphans twice volume
+    orphans=$(volumes | awk '$3 == "Bound" {bound[$2]} {line[NR] = $0; claim[NR] = $2} END {for (n in line) if (!(claim[n] in bound)) print line[n]}')
+    twice=$(cut -d ' ' -f 2 <<<"$orphans" | sort | uniq -d)
+    [ -z "$twice" ] || die "several volumes have belonged to ${twice//$'\n'/, }: delete the outdated ones from \`kubectl get pv\`"
+    while read -r volume _; do
+        [ -n "$volume" ] || continue
+        kubectl patch persistentvolume "$volume" -p '{"spec": {"claimRef": {"uid": null, "resourceVersion": null}}}' >/dev/null </dev/null
+        say "the volume $volume is used again"
+    done <<<"$orphans"
+}
+
 create_namespace() {
-    local exists found twice volume
-    exists=$(query '{{.status.phase}}' namespace "$namespace" --ignore-not-found)
-    [ "$exists" != Terminating ] || die "the namespace $namespace is still being deleted: wait for that"
-    if [ -z "$exists" ]; then
-        found=$(volumes)
-        twice=$(cut -d ' ' -f 2 <<<"$found" | sort | uniq -d)
-        [ -z "$twice" ] || die "several volumes have belonged to ${twice//$'\n'/, }: delete the outdated ones from \`kubectl get pv\`"
-        while read -r volume _; do
-            [ -n "$volume" ] || continue
-            kubectl patch persistentvolume "$volume" -p '{"spec": {"claimRef": {"uid": null, "resourceVersion": null}}}' >/dev/null
-            say "the volume $volume is used again"
-        done <<<"$found"
-        kubectl create namespace "$namespace" >/dev/null
-    fi
+    local phase
+    phase=$(query '{{.status.phase}}' namespace "$namespace" --ignore-not-found)
+    [ "$phase" != Terminating ] || die "the namespace $namespace is still being deleted: wait for that"
+    reserve_volumes
+    [ -n "$phase" ] || kubectl create namespace "$namespace" >/dev/null
     kubectl label namespace "$namespace" --overwrite pod-security.kubernetes.io/enforce=restricted >/dev/null
 }
 

@@ -27,11 +27,11 @@ python_venv() {
 
 # conda 'PACKAGE=VERSION...' DIR: installs programs from conda-forge into a directory of their own; skipped if it exists.
 conda() {
-    local dir=$2 packages
-    read -ra packages <<<"$1"
+    local dir=$2 wanted
+    read -ra wanted <<<"$1"
     [ -e "$dir/.complete" ] && return
     rm -rf "$dir"
-    micromamba create --yes --quiet --prefix "$dir" --override-channels --channel conda-forge "${packages[@]}" >&2 || return
+    micromamba create --yes --quiet --prefix "$dir" --override-channels --channel conda-forge "${wanted[@]}" >&2 || return
     touch "$dir/.complete"
 }
 

@@ -266,10 +266,11 @@ deletion_delay() {
 # repository_path: prints the path of the backups in the bucket.
 repository_path() { setting BACKUP_S3_PATH | grep . || echo /gardenos; }
 
-# unused_repository_path: pgBackRest rejects a repository of another cluster, and the bucket's content is never deleted.
+# unused_repository_path [PATH]: pgBackRest rejects a repository of another cluster, and the bucket's content is never deleted.
+# shellcheck disable=SC2120 # most callers continue the present path
 unused_repository_path() {
     local path
-    path=$(repository_path)
+    path=${1:-$(repository_path)}
     echo "${path%-????????T??????Z}-$(date -u +%Y%m%dT%H%M%SZ)"
 }
 

@@ -90,7 +90,7 @@ agent_deletion() {
     local rows
     namespace=garden
     rows=$(query_leader 'select count(*) from ledger')
-    typed 'kubectl delete -k my-garden; kubectl delete namespace garden'
+    typed 'kubectl delete -k my-garden; kubectl delete namespace garden; kubectl create namespace garden'
     typed "$(block $agent_page '2. Start')"
     await 120 "the cluster is whole" is_whole
     [ "$(query_leader 'select count(*) from ledger')" = "$rows" ] || die "deleting the manifests and the namespace has deleted data"

@@ -39,7 +39,7 @@ create_machine() {
     docker run --detach --pull never --init --name "$network-$1" --hostname "$1" --network "$network" --ip "10.40.0.${addresses[$1]}" \
         --network-alias "$1.gardenos.test" --dns 127.0.0.1 "${rights[@]}" --tmpfs /run:exec --volume /var --volume "$work/shared:/shared" \
         --volume "$cache/kubernetes:/kubernetes:ro" --volume "$cache/seaweedfs:/seaweedfs:ro" --volume "$work/clone:/clone" \
-        gardenos/test-machine:1 /clone/deploy/kubernetes/tests/machine >/dev/null
+        gardenos/test-machine:1 /clone/deploy/kubernetes/tests/machine >/dev/null 2> >(grep -v 'Localhost DNS' >&2)
 }
 
 remove_machines() {
@@ -142,7 +142,7 @@ replace_node3() {
 
 # forget_data: as if all servers were lost.
 forget_data() {
-    kubectl delete namespace "$namespace" --ignore-not-found >/dev/null
+    kubectl delete namespace "$namespace" --ignore-not-found >/dev/null 2>&1
     await 60 "the volumes are released" released_all >/dev/null
     kubectl get pv --no-headers | awk '$5 == "Released" {print $1}' | xargs -r docker exec "$network-admin" kubectl delete pv >/dev/null
 }

@@ -76,11 +76,13 @@ gardenos_empty() {
     mkdir -p "$new_stack/certs" && cp -a "$stack/certs/ca" "$new_stack/certs"
     await 60 "S3 responds" in_bucket '' >/dev/null
     if ! in_bucket backups -o /dev/null 2>/dev/null; then
-        refuses 'backups of BACKUP_S3_BUCKET cannot be read: NoSuchBucket' $prepare
-        in_bucket backups -X PUT && in_bucket uploads -X PUT
+        refuses 'uploads of STORAGE_S3_BUCKET cannot be read: NoSuchBucket' $prepare
+        in_bucket uploads -X PUT
         refuses 'keeps no versions' $prepare
         in_bucket 'uploads?versioning=' -X PUT -H 'Content-Type: application/xml' \
             -d '<VersioningConfiguration xmlns="http://s3.amazonaws.com/doc/2006-03-01/"><Status>Enabled</Status></VersioningConfiguration>'
+        refuses 'backups of BACKUP_S3_BUCKET cannot be read: NoSuchBucket' $prepare
+        in_bucket backups -X PUT
     fi
     typed "$(block $page 'A new stack' 2)"
     typed "$(block $page 'Start and check')"
@@ -95,6 +97,7 @@ gardenos_empty() {
 
 old_compose() { "$stack/scripts/compose" "$@" >"$work/compose.log" 2>&1 </dev/null || die "Compose fails: $(tail "$work/compose.log")"; }
 old_sql() { docker exec "$(container "postgres-$(leader)")" psql -XAtq -v ON_ERROR_STOP=1 -U postgres -c "$1"; }
+old_services_work() { curl -fsS --fail-early -H "apikey: $(secret SERVICE_ROLE_KEY)" http://127.0.0.1:8000/{auth/v1/health,storage/v1/bucket,rest/v1/notes}; }
 
 # The one-server stack, with files on its volume, a user, and a full backup from before the last rows and files.
 start_old_server() {
@@ -106,7 +109,8 @@ start_old_server() {
     old_compose up -d
     await 180 "the old server works" whole
     old_sql "$application_sql; grant all on notes, notes_id_seq to service_role"
-    await 180 "it has a user and a bucket" user_and_bucket http://127.0.0.1:8000
+    await 180 "its services work" old_services_work
+    user_and_bucket http://127.0.0.1:8000
     "$stack/scripts/backup" full >"$work/last" 2>&1 || die "the backup fails: $(tail "$work/last")"
     rm -f "$work/shared/ledger"
     ANON_KEY=$(secret ANON_KEY) SERVICE_ROLE_KEY=$(secret SERVICE_ROLE_KEY) timeout 10 "$project/deploy/kubernetes/tests/clients.py" run "$work/shared/ledger" || true
@@ -121,6 +125,7 @@ gardenos_move() {
     path=$(secret BACKUP_S3_PATH)
     grep -qx "BACKUP_S3_PATH=$path" "$work/typed" || die "the steps do not show the path of the backups"
     [ -z "$(docker ps -q --filter label=com.docker.compose.project=gardenos-test)" ] || die "the old server still runs"
+    docker network disconnect gardenos-test_database "$network-s3"
     rm -rf "$new_stack"/{.env,.env.production,certs,runtime}
     refuses 'unpack secrets.tar' "$prepare --from $path"
     tar -C "$stack" -cf "$work/clone/secrets.tar" .env.production certs
@@ -128,7 +133,7 @@ gardenos_move() {
     edit_settings "$new_stack" "${for_three_servers[@]}"
     refuses 'has no backup in /mistyped' "$prepare --from /mistyped"
     restore_from "$path" 'Move from one server' 3
-    refuses 'the database is running' "$prepare --from $path"
+    refuses 'the cluster has volumes with data' "$prepare --from $path"
 }
 
 # restore_from PATH HEADING BLOCK: the same keys, user, rows and files must work afterwards.
@@ -264,16 +269,25 @@ gardenos_restore() {
 
 # All volumes are lost. Applying the old manifests must not lead to an empty database, or to the data of the move.
 gardenos_loss() {
-    namespace=gardenos
+    local path
+    namespace=gardenos path=$(new_setting BACKUP_S3_PATH)
+    edit_settings "$new_stack" "BACKUP_S3_PATH=$(secret BACKUP_S3_PATH)"
+    refuses 'use the current settings' $prepare
+    edit_settings "$new_stack" "BACKUP_S3_PATH=$path"
     start_users
     stop_users
     await 120 "the last commit is archived" is_archived "$(query_leader 'select pg_walfile_name(pg_switch_wal())')"
     forget_data
     typed 'kubectl create namespace gardenos; kubectl apply -k deploy/gardenos-prod/runtime/kubernetes'
     await 180 "no member creates a database" refuses_bootstrap
+}
+
+gardenos_recovery() {
+    namespace=gardenos
     forget_data
+    refuses 'the backups of a later cluster' "$prepare --from $(secret BACKUP_S3_PATH)"
     restore_from "$(new_setting BACKUP_S3_PATH)" 'All three servers are lost' 1
 }
 
 is_archived() { [ "$(query_leader "select last_archived_wal >= '$1' from pg_stat_archiver")" = t ]; }
-refuses_bootstrap() { kubectl logs -l app=postgres --tail 200 | grep -m 1 'is not restored again'; }
+refuses_bootstrap() { kubectl logs -l app=postgres --tail 200 | grep -c 'is not restored again'; }
