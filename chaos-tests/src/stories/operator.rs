@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 /// The commands that repair something, the most urgent first.
 const REMEDIES: [&str; 4] = ["restart", "failover", "resume", "reinit"];
 
-/// How often the operator waits again for a clone, which takes minutes on a network that loses packets.
-const WAITS_FOR_A_CLONE: usize = 4;
+/// How often the operator waits again for a job. A clone or a rewind takes minutes on a network that loses packets.
+const WAITS_FOR_A_JOB: usize = 4;
 
 /// What the operator has done, and achieved.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -34,13 +34,17 @@ fn remedy(explained: &str) -> Option<Vec<&str>> {
     })
 }
 
+fn has_job(explained: &str) -> bool {
+    explained.contains("[job-running]")
+}
+
 async fn recovery(stage: &Stage) -> Result<()> {
-    for _ in 0..WAITS_FOR_A_CLONE {
+    for _ in 0..WAITS_FOR_A_JOB {
         let Err(error) = stage.healthy(RECOVERY_LIMIT).await else {
             return Ok(());
         };
         let (_, explained) = stage.cluster.ctl(&["explain"]).await?;
-        if !explained.contains("in progress: reinitialize") {
+        if !has_job(&explained) {
             return Err(error);
         }
     }
@@ -67,6 +71,9 @@ impl Repair {
     async fn follow_advice(&mut self, stage: &Stage) -> Result<()> {
         let (_, explained) = stage.cluster.ctl(&["explain"]).await?;
         let words = remedy(&explained);
+        if words.is_none() && has_job(&explained) {
+            return Ok(());
+        }
         let mut words = words.with_context(|| format!("explain names no command:\n{explained}"))?;
         self.was_warned |= explained.contains("commits may be lost");
         self.commands.push(words.join(" "));

@@ -191,15 +191,25 @@ fail_over() {
     power_on "$node"
 }
 
+# delay_s3 -A|-D: adds or deletes the delay. Open connections are reset.
+delay_s3() {
+    local port
+    if [ "$1" = -A ]; then docker exec --detach "$network-s3" /clone/deploy/kubernetes/tests/delay.py 8333 8443; else on s3 pkill -f delay.py; fi
+    for port in 8333 8443; do on s3 iptables -t nat "$1" PREROUTING -p tcp --dport "$port" -j REDIRECT --to-ports $((port + 1)); done
+    on s3 conntrack -F 2>/dev/null
+    await 30 "S3 responds" in_bucket '' -o /dev/null -w '%{time_total}' >/dev/null
+    echo "    a request to S3 takes $(cat "$work/last") s"
+}
+
 gardenos_s3() {
     local outage=(INPUT -p tcp -m multiport --dports '8333,8443' -j DROP)
     namespace=gardenos
     say "a failover with 100 ms to S3"
-    on s3 tc qdisc add dev eth0 root netem delay 100ms
+    delay_s3 -A
     start_users
     fail_over rows files sign-in
-    on s3 tc qdisc del dev eth0 root
     finish_users
+    delay_s3 -D
     say "a failover while S3 is down"
     start_users
     on s3 iptables -A "${outage[@]}"

@@ -103,11 +103,12 @@ class Storage(Service):
 
     def start(self):
         self.files = Bucket() if self.in_bucket else Volume()
-        # Like a migration, keep the tables of an older version.
-        self.database.run("create table if not exists storage.buckets(id text primary key, name text not null, public boolean default false)")
-        self.database.run("create table if not exists storage.objects(id uuid primary key default gen_random_uuid(), bucket_id text references storage.buckets, "
-                          "name text, owner_id text, version text, metadata jsonb, created_at timestamptz default now(), unique (bucket_id, name))")
-        self.database.run("grant all on storage.buckets, storage.objects to service_role, authenticated, anon")
+        # Like a migration, keep the tables of an older version. Unlike Auth's, Storage's migrations have a lock.
+        self.database.run("select pg_advisory_xact_lock(1); "
+                          "create table if not exists storage.buckets(id text primary key, name text not null, public boolean default false); "
+                          "create table if not exists storage.objects(id uuid primary key default gen_random_uuid(), bucket_id text references storage.buckets, "
+                          "name text, owner_id text, version text, metadata jsonb, created_at timestamptz default now(), unique (bucket_id, name)); "
+                          "grant all on storage.buckets, storage.objects to service_role, authenticated, anon")
         if not self.in_bucket:
             with open(os.path.join(env["FILE_STORAGE_BACKEND_PATH"], "probe"), "w") as file:
                 file.write("stored")
