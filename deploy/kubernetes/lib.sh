@@ -58,13 +58,21 @@ create_namespace() {
 # address_prefix WANTED: prints the first three numbers of the Services' addresses. By default, they stay, or else are the
 # first of the cluster's range, which Kubernetes assigns last.
 address_prefix() {
-    local address
-    [[ $1 =~ ^([0-9]+\.[0-9]+\.[0-9]+)?$ ]] || die "--addresses is '$1': expected three numbers such as 10.43.1"
-    [ -z "$1" ] || { echo "$1" && return; }
+    local address said prefix=$1
+    [[ $prefix =~ ^([0-9]+\.[0-9]+\.[0-9]+)?$ ]] || die "--addresses is '$prefix': expected three numbers such as 10.43.1"
     address=$(query '{{.spec.clusterIP}}' service haproxy --ignore-not-found)
-    [ -n "$address" ] || address=$(namespace=default query '{{.spec.clusterIP}}' service kubernetes)
-    [[ $address == *.* ]] || die "the cluster's Services have no IPv4 addresses"
-    echo "${address%.*}"
+    if [ -n "$address" ]; then
+        [ "${prefix:-${address%.*}}" = "${address%.*}" ] || die "the Services already have the addresses ${address%.*}.101 and so on, which cannot change"
+        echo "${address%.*}" && return
+    fi
+    [ -n "$prefix" ] || address=$(namespace=default query '{{.spec.clusterIP}}' service kubernetes)
+    prefix=${prefix:-${address%.*}}
+    said=$(kubectl --namespace default create service clusterip garden-trial --clusterip "$prefix.120" --tcp 1 --dry-run=server 2>&1) ||
+        die "the Services cannot get the addresses $prefix.101 and so on; name others with --addresses: ${said##*Invalid value: }"
+    said=$(query '{{range .items}}{{.spec.clusterIP}} {{.metadata.namespace}}/{{.metadata.name}}{{"\n"}}{{end}}' services --all-namespaces |
+        awk -v own="^$namespace/" -v ours="^${prefix}[.]1(0[1-3]|1[1-3]|2[0-8]) " '$0 ~ ours && $2 !~ own {taken = $2 " has " $1} END {print taken}')
+    [ -z "$said" ] || die "the Service $said: name other addresses with --addresses"
+    echo "$prefix"
 }
 
 # copy_manifests DIR PREFIX PART...: Kustomize reads only relative paths. PREFIX replaces that of K3s's addresses.
