@@ -27,7 +27,9 @@ def names():
             if not (stack / path).exists():
                 yield f"{page.name}: the stack has no {path}"
         for path in re.findall(r"\bdeploy/[\w./-]*\w", text):
-            if not (project / path).exists():
+            # The configured stack has the generated files, except this one, whose commands deploy/kubernetes/test runs.
+            is_generated = (stack.parents[1] / path).exists() or path == "deploy/gardenos-prod/runtime/kubernetes"
+            if not is_generated and not (project / path).exists():
                 yield f"{page.name}: the repository has no {path}"
 
 
