@@ -111,7 +111,7 @@ lead_on() {
     pod=$(kubectl get pods -l app=postgres --field-selector "spec.nodeName=$1" -o 'jsonpath={.items[0].metadata.name}')
     [ "$(leading_pod)" != "$pod" ] || return 0
     kubectl exec "$pod" -- gardenctl switchover --candidate "$pod" --force >"$work/last" 2>&1 || die "the switchover fails: $(cat "$work/last")"
-    await 120 "$pod leads on $1" is_whole >/dev/null
+    await 120 "$pod on $1 is the leader" is_whole >/dev/null
 }
 
 # new_image: another tag of the nodes' image, on all nodes.
