@@ -28,6 +28,7 @@
 //! Read [`builder`], [`cluster`], [`member`], [`fault`], [`workload`] and [`checker`] first, then the servers
 //! ([`etcd`], [`haproxy`]) and the cleaning up ([`process`], [`janitor`]).
 
+mod advice;
 pub mod bench;
 pub mod binaries;
 pub mod builder;

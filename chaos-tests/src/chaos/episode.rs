@@ -11,7 +11,7 @@ use crate::cluster::{Cluster, Settled};
 use crate::exclusivity::boot_time;
 use crate::netns::Network;
 use crate::steps::SETTLE_LIMIT;
-use crate::wait;
+use crate::{advice, wait};
 use anyhow::{Context, Result};
 use std::time::{Duration, Instant};
 
@@ -19,6 +19,8 @@ use std::time::{Duration, Instant};
 const REST: Duration = Duration::from_secs(2);
 /// The time that the cluster gets to adapt to a preparatory fault ([`Row::before`]).
 const ADAPTING: Duration = Duration::from_secs(12);
+/// While the cluster has not recovered, the operator reads `gardenctl explain` at this interval.
+const EXPLAIN_INTERVAL: Duration = Duration::from_secs(15);
 /// A restarted agent must respond within this time.
 const BACK_LIMIT: Duration = Duration::from_secs(20);
 
@@ -97,7 +99,7 @@ impl Episode {
         check_forecast(stage, before.leader, from, &mut run).await;
         inject::heal(cluster, stage.network, held).await?;
         run.healed = stage.begun.elapsed().as_secs_f64();
-        let after = cluster.settle(SETTLE_LIMIT).await?;
+        let after = self.recover(cluster, &mut run).await?;
         let last = load.writes_again().await?;
         run.settled = stage.begun.elapsed().as_secs_f64();
         run.gap_ms = load.gap(from, last).as_secs_f64() * 1e3;
@@ -111,6 +113,30 @@ impl Episode {
             run.wrong.push("the old primary did not stop".to_owned());
         }
         Ok(run)
+    }
+
+    /// Waits until the cluster is healthy. Random faults can interrupt a rewind. The agent keeps such a directory, as
+    /// the settings demand, so this runs the `reinit` that it advises.
+    async fn recover(&self, cluster: &Cluster, run: &mut Run) -> Result<Settled> {
+        if !self.random || cluster.binaries().is_patroni() {
+            return cluster.settle(SETTLE_LIMIT).await;
+        }
+        let mut end = Instant::now() + SETTLE_LIMIT;
+        loop {
+            match cluster.settle(EXPLAIN_INTERVAL).await {
+                Err(_) if Instant::now() < end => {}
+                settled => return settled,
+            }
+            let (_, explained) = cluster.ctl(&["explain"]).await?;
+            if let Some(mut words) = advice::after_interrupted_rewind(&explained)
+                && run.reinits < cluster.members().len()
+            {
+                words.push("--force");
+                cluster.ctl_ok(&words).await?;
+                run.reinits += 1;
+                end = Instant::now() + SETTLE_LIMIT;
+            }
+        }
     }
 
     fn blank(&self, stage: &Stage<'_>) -> Run {

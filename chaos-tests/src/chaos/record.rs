@@ -39,6 +39,9 @@ pub struct Run {
     pub back_ms: Option<f64>,
     /// Number of promotions.
     pub promotions: u64,
+    /// Number of members that needed `gardenctl reinit`, because a fault had interrupted their rewind.
+    #[serde(default)]
+    pub reinits: usize,
     /// The median of the write gap should not be longer than this, in ms.
     pub limit_ms: Option<u32>,
     /// Whether the agents predicted a successful failover. Set only for a single fault that removes the leader.

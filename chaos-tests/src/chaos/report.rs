@@ -239,6 +239,9 @@ pub(super) fn describe(run: &Run) -> String {
     if run.promotions > 0 {
         let _ = write!(text, ", {} promotion(s)", run.promotions);
     }
+    if run.reinits > 0 {
+        let _ = write!(text, ", {} reinit(s)", run.reinits);
+    }
     if let Some(delay) = run.fencing_ms {
         let _ = write!(text, ", dead {delay:+.0} ms after the deadline");
     }

@@ -2,11 +2,9 @@
 
 use super::play::RECOVERY_LIMIT;
 use super::stage::Stage;
+use crate::advice::remedy;
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
-
-/// The commands that repair something, the most urgent first.
-const REMEDIES: [&str; 4] = ["restart", "failover", "resume", "reinit"];
 
 /// How often the operator waits again for a job. A clone or a rewind takes minutes on a network that loses packets.
 const WAITS_FOR_A_JOB: usize = 4;
@@ -21,17 +19,6 @@ pub struct Repair {
     pub lost: usize,
     /// Why the cluster is not healthy afterwards.
     pub failure: Option<String>,
-}
-
-/// The arguments of the most urgent command in this output.
-fn remedy(explained: &str) -> Option<Vec<&str>> {
-    let quoted = explained.split('`').skip(1).step_by(2);
-    let commands = quoted.filter_map(|text| text.strip_prefix("gardenctl "));
-    let commands: Vec<Vec<&str>> = commands.map(|text| text.split(' ').collect()).collect();
-    REMEDIES.iter().find_map(|name| {
-        let is_it = |words: &&Vec<&str>| words.first() == Some(name);
-        commands.iter().find(is_it).cloned()
-    })
 }
 
 fn has_job(explained: &str) -> bool {
@@ -82,20 +69,5 @@ impl Repair {
         }
         let done = stage.cluster.ctl_ok(&words).await;
         done.map(drop).context(explained.clone())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn writes_are_restored_before_a_standby_is_repaired() {
-        let text = "Run `gardenctl reinit garden node2`. See `gardenctl doctor`, or run `gardenctl failover garden`.";
-        assert_eq!(remedy(text), Some(vec!["failover", "garden"]));
-        assert_eq!(
-            remedy("See `gardenctl doctor`, then gardenctl reinit."),
-            None
-        );
     }
 }
