@@ -90,19 +90,64 @@ fn a_former_primary_is_not_started_as_a_second_one_in_pause() {
         .key("failover", Some(r#"{"leader":"node2","member":"node1"}"#));
     let (decision, _) = handed_over.decide();
     assert!(decision.actions.iter().any(refused), "{decision:?}");
-    // Without a leader it first asks whether a standby has more WAL. It starts as a primary even if none responds.
+    // Without a leader it first asks whether a standby has more WAL. It proceeds even if none responds.
     let alone = former.key("leader", None);
     assert_eq!(alone.job(), ("paused-down".to_owned(), None));
-    let asked = alone.with(|scene| {
-        scene.o.postgres.sql_at = NOW;
-        for name in ["node1", "node3"] {
-            let silent = PeerAnswer {
-                asked_at: NOW,
-                ..PeerAnswer::default()
-            };
+    let asked = alone.with(others_are_silent);
+    assert_eq!(asked.job(), ("race-claim".to_owned(), None));
+}
+
+#[test]
+fn the_synchronous_standby_stays_listed_while_a_primary_restarts_in_pause() {
+    let dynamic = json!({"pause": true, "synchronous_mode": true});
+    let scene = scene("node1", dynamic, json!({}))
+        .down()
+        .key("leader", None);
+    let scene = scene.key("sync", Some(r#"{"leader":"node1","sync_standby":"node2"}"#));
+    let (decision, _) = scene
+        .with(requested_restart)
+        .with(others_are_silent)
+        .decide();
+    let claim = decision.actions.iter().find_map(|action| match action {
+        Action::Write {
+            task: Task::Lock,
+            txn,
+        } => Some(txn),
+        _ => None,
+    });
+    let writes_sync = |op: &Op| {
+        matches!(
+            op,
+            Op::Put {
+                key: proto::dcs::Key::Sync,
+                ..
+            }
+        )
+    };
+    assert!(!claim.expect("a claim").then.iter().any(writes_sync));
+}
+
+fn others_are_silent(scene: &mut Fixture) {
+    scene.o.postgres.sql_at = NOW;
+    for name in ["node1", "node2", "node3"] {
+        let silent = PeerAnswer {
+            asked_at: NOW,
+            ..PeerAnswer::default()
+        };
+        if scene.s.me.as_str() != name {
             scene.o.peers.insert(name.into(), silent);
         }
-    });
+    }
+}
+
+/// S24: a released lock would permit a failover during the recovery.
+#[test]
+fn a_stopped_primary_starts_in_pause_only_with_the_lock() {
+    let stopped = scene("node1", paused(), json!({})).down();
+    assert_eq!(stopped.job(), ("release-pause".to_owned(), None));
+    let asked = stopped.with(requested_restart).with(others_are_silent);
+    let free = asked.clone().key("leader", None);
+    assert_eq!(free.job(), ("race-claim".to_owned(), None));
     let (rule, job) = asked.job();
     assert_eq!(rule, "restart");
     assert!(matches!(job, Some(Job::Restart { .. })), "{job:?}");
@@ -554,6 +599,18 @@ fn replaced_primary(last: &str) -> Fixture {
 fn a_primary_that_has_missed_its_successor_does_not_take_the_lock_in_pause() {
     assert_eq!(replaced_primary("node1").job().0, "paused-free");
     assert_ne!(replaced_primary("node2").job().0, "paused-free");
+}
+
+#[test]
+fn a_stopped_primary_that_has_missed_its_successor_is_not_restarted_in_pause() {
+    // The successor has reserved its timeline, but has not written `/history`.
+    let reserved = r#"{"timeline": 2, "member": "node2", "lsn": 100, "time": ""}"#;
+    let scene = replaced_primary("node1")
+        .key("history", None)
+        .key("timeline", Some(reserved));
+    let asked = scene.down().with(requested_restart).with(others_are_silent);
+    assert_eq!(asked.job(), ("paused-down".to_owned(), None));
+    assert!(asked.decide().1.requests.is_restart_done(9));
 }
 
 #[test]

@@ -324,3 +324,36 @@ fn a_lower_quorum_does_not_rely_on_a_superseded_leader() {
     assert!(plan.shape.sync == "quorum" && plan.faults.iter().any(|f| f.kind == EtcdDown));
     assert_eq!(run(&plan, &mut Nursery::default(), false).failed, None);
 }
+
+/// The leader crashes in pause, and a restart is requested. Its recovery takes a while.
+fn restarted_in_pause(sync: &'static str, then: &[(sim::faults::Kind, usize, u64, u64)]) -> Plan {
+    let faults = [
+        (Batch, 0, 0, 3_000),
+        (Pause, 0, 1_000, 30_000),
+        (PgCrash, 0, 4_000, 1),
+        (Restart, 0, 8_000, 1),
+    ];
+    let faults = [&faults, then].concat();
+    let mut plan = Plan::written(Shape::of(&DEFAULTS, 3, sync), &faults);
+    plan.conditions.checkpoint = 60 * SEC;
+    plan
+}
+
+#[test]
+fn a_failover_during_a_restart_in_pause_leaves_one_primary() {
+    for at in [7_990, 8_005, 8_050, 8_300, 9_000, 12_000] {
+        let plan = restarted_in_pause("off", &[(Failover, 0, at, 1)]);
+        with_seeds(5, plan, |_| true);
+    }
+}
+
+/// The worst case of taking the lock before the start.
+#[test]
+fn a_failed_restart_in_pause_does_not_keep_the_standbys_from_taking_over() {
+    for sync in ["off", "on", "quorum"] {
+        let then = [(JobFails, 0, 7_000, 1), (PowerLoss, 0, 20_000, 200_000)];
+        with_seeds(5, restarted_in_pause(sync, &then), |run| {
+            run.promotions > 0 && run.pause < 90 * SEC
+        });
+    }
+}

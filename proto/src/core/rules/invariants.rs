@@ -53,7 +53,10 @@ pub fn check(o: &Observation, m: &Memory, s: &Settings, d: &Decision) -> Result<
             c.writes() && c.is_managed() && !c.is_fenced(),
             Violation::Unfenced,
         ),
-        (opens && !c.is_guarded(), Violation::OpenedUnguarded),
+        (
+            (opens || c.starts_stopped_primary()) && !c.is_guarded(),
+            Violation::OpenedUnguarded,
+        ),
         (opens && !c.names_cover_sync(), Violation::NamesTooWeak),
         (c.writes() && c.releases(), Violation::ReleasedWritable),
         (c.start_is_overdue() && !c.searches(), Violation::NoSearch),
@@ -84,6 +87,22 @@ impl Checked<'_> {
             && matches!(o.postgres.process, Process::Alive { .. })
             && o.guardian.killing_since.is_none()
             && o.job.as_ref().is_none_or(|job| job.ended.is_none())
+    }
+
+    /// Whether a restart in pause starts a primary of this cluster that was stopped.
+    fn starts_stopped_primary(&self) -> bool {
+        let Self { o, s, .. } = self;
+        let cluster = o
+            .dcs
+            .view
+            .as_ref()
+            .and_then(|view| view.initialize.as_ref()?.system());
+        let ours = o.postgres.control.as_ref().map(|control| control.system_id);
+        s.cluster.pause
+            && o.postgres.process == Process::Gone
+            && !o.postgres.signal_file
+            && cluster == ours
+            && self.orders(|a| matches!(a, Action::Start(Job::Restart { .. })))
     }
 
     /// Whether the agent is responsible for the server's role.

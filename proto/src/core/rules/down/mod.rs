@@ -1,10 +1,11 @@
 //! PostgreSQL is not running, and no process of it is left.
 
 pub mod closed;
+mod restart;
 mod upgraded;
 
 use super::context::Context;
-use super::steps::{configure, fence, older_data, outdated, peers, release, upstream};
+use super::steps::{configure, fence, older_data, outdated, release, upstream};
 use super::{handover, inherit, rejoin, requests};
 use crate::core::judge::tenure::{Lock, Tenure};
 use crate::core::reason::Reason;
@@ -41,6 +42,9 @@ pub fn decide(cx: &mut Context) -> Reason {
 
 fn paused(cx: &mut Context) -> Reason {
     if let Lock::Mine(tenure) = cx.lock {
+        if let Some(reason) = restart::with_lock(cx) {
+            return reason;
+        }
         // If we stopped PostgreSQL for a handover, complete the handover or start it again, as without a pause.
         return if cx.stopped_to_hand_over() {
             leader_down(cx, tenure)
@@ -48,7 +52,7 @@ fn paused(cx: &mut Context) -> Reason {
             release::begin(cx, clean_shutdown(cx), Reason::ReleasedInPause)
         };
     }
-    if let Some(reason) = requested_restart(cx) {
+    if let Some(reason) = restart::without_lock(cx) {
         return reason;
     }
     if cx.lock == Lock::Free
@@ -87,55 +91,6 @@ fn clean_shutdown(cx: &Context) -> Option<(Timeline, Lsn)> {
         && !older_data::is_end_unknown(cx)
         && older_data::missing_on_disk(cx, None).is_none();
     is_last.then_some((control.timeline, control.checkpoint_end?))
-}
-
-/// During a pause, starts a stopped PostgreSQL in its previous role if an operator requests it. A
-/// start as primary is refused if another member leads or is about to, because nothing would stop
-/// either primary before the pause ends (guarantees S2, S3).
-fn requested_restart(cx: &mut Context) -> Option<Reason> {
-    let request = cx.seen.requests.restart.as_ref()?;
-    if cx.memory.requests.is_restart_done(request.id) {
-        return None;
-    }
-    let failover = cx.view().and_then(|view| view.failover.as_ref());
-    let is_due = failover.is_some_and(|request| request.scheduled_at.is_none());
-    if cx.seen.postgres.signal_file {
-        return requests::requested_restart(cx);
-    }
-    if cx.lock == Lock::Free && !is_due {
-        return restart_as_primary(cx, request.id);
-    }
-    let why = "it would start as a primary while another member may lead; resume first";
-    requests::refuse_restart(cx, request.id, why.into());
-    None
-}
-
-/// Disks are usually reverted in pause. The standbys show that even if the last position has not reached etcd.
-fn restart_as_primary(cx: &mut Context, id: u64) -> Option<Reason> {
-    let asked_at = cx.memory.requests.restart()?.since;
-    let round = peers::once(cx, &peers::present(cx), asked_at).filter(peers::Round::is_complete);
-    if round.is_none() || cx.seen.postgres.sql_at < asked_at {
-        cx.probe(Duration::from_millis(100));
-        return Some(Reason::PausedDown);
-    }
-    let Some(reached) = older_data::missing_on_disk(cx, round.as_ref()) else {
-        if !older_data::is_end_unknown(cx) {
-            return requests::requested_restart(cx);
-        }
-        let why = "the end of its WAL cannot be read, so its data may be older than the cluster's; resume first";
-        requests::refuse_restart(cx, id, why.into());
-        return None;
-    };
-    let (scope, me) = (&cx.settings.scope, &cx.settings.me);
-    let why = format!(
-        "PostgreSQL is started as a standby, because its data is older than the cluster's, which has reached {reached}. \
-         To give up the later commits, run `gardenctl failover {scope} --candidate {me}`. To keep them, resume"
-    );
-    requests::refuse_restart(cx, id, why);
-    release::leftover(cx);
-    older_data::await_choice(cx, reached);
-    upstream::start(cx, Source::Outside);
-    Some(older_data::reason(reached))
 }
 
 fn too_early(cx: &mut Context) -> Option<Reason> {

@@ -5,7 +5,7 @@ use crate::core::judge::tenure::Lock;
 use crate::core::judge::{cut_offs, failsafe};
 use crate::core::rules::context::Context;
 use crate::core::rules::steps::{epochs, outdated};
-use crate::core::seen::{ControlState, SqlSample};
+use crate::core::seen::{ControlData, ControlState, SqlSample};
 use crate::dcs::{Initialize, RecordState};
 use crate::ids::{MemberName, SystemId};
 use crate::wal::Timeline;
@@ -23,6 +23,8 @@ pub(super) enum Exclusion {
     CutOff(Vec<MemberName>),
     /// The lock has our name, or it is free and our server is the running primary.
     Ourselves,
+    /// The lock is free, and our stopped primary is about to start again in pause.
+    Restart,
     /// There has never been a primary.
     NewCluster(SystemId),
 }
@@ -72,7 +74,20 @@ pub fn inherited(cx: &Context) -> Option<(Excluded, Complete)> {
 
 /// The lock is free, and our server runs as the primary of the newest timeline.
 pub fn running_primary(cx: &Context, sample: &SqlSample) -> Option<(Excluded, Complete)> {
-    let up_to_date = sample.timeline >= cx.view()?.highest_timeline();
+    let complete = may_continue(cx, sample.timeline).filter(|_| !sample.in_recovery)?;
+    Some((Excluded(Exclusion::Ourselves), complete))
+}
+
+/// As [`running_primary`], for a stopped primary in pause.
+pub fn stopped_primary(cx: &Context) -> Option<(Excluded, Complete)> {
+    let control = cx.seen.postgres.control.as_ref();
+    let complete = may_continue(cx, control.map(ControlData::last_timeline))?;
+    (cx.paused() && cx.is_down()).then_some((Excluded(Exclusion::Restart), complete))
+}
+
+/// Whether our primary, which is on this timeline, may take the free lock without an election.
+fn may_continue(cx: &Context, timeline: Option<Timeline>) -> Option<Complete> {
+    let up_to_date = timeline >= cx.view()?.highest_timeline();
     // A server that was promoted manually outside a pause may lack acknowledged commits (guarantee
     // S3), and may have agreed not to take over from a leader in failsafe mode (guarantee S20).
     let proof = match up_to_date && epochs::led_last(cx) {
@@ -82,8 +97,7 @@ pub fn running_primary(cx: &Context, sample: &SqlSample) -> Option<(Excluded, Co
             (cx.paused() && is_chosen).then_some(Proof::Operator)?
         }
     };
-    let fits = cx.lock == Lock::Free && !sample.in_recovery && cx.foreign_system().is_none();
-    fits.then_some((Excluded(Exclusion::Ourselves), Complete(proof)))
+    (cx.lock == Lock::Free && cx.foreign_system().is_none()).then_some(Complete(proof))
 }
 
 /// Whether a request names this member, and would leave no second primary (guarantee S24).

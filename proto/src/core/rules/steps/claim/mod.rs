@@ -35,7 +35,10 @@ pub fn admit(cx: &mut Context, Excluded(why): Excluded) -> Result<Admitted, Reas
         return Err(reason);
     }
     // These conditions keep a member from becoming the primary. They are no reason to stop one.
-    if matches!(why, Exclusion::Ourselves | Exclusion::NewCluster(_)) {
+    if matches!(
+        why,
+        Exclusion::Ourselves | Exclusion::Restart | Exclusion::NewCluster(_)
+    ) {
         return Ok(Admitted(why));
     }
     let needs_no_wait = cx.paused() || why == Exclusion::Operator;
@@ -87,9 +90,10 @@ impl Admitted {
             Exclusion::Ourselves if cx.lock == Lock::Inherited && !cx.is_native() => {
                 reattach(cx, view, &session)
             }
-            Exclusion::LockFree | Exclusion::Operator | Exclusion::Ourselves => {
-                Some(free_lock(cx, view, gives_up.is_some()))
-            }
+            Exclusion::LockFree
+            | Exclusion::Operator
+            | Exclusion::Ourselves
+            | Exclusion::Restart => Some(free_lock(cx, view, &self.0, gives_up.is_some())),
         };
         // A position that has not bound this claim must not bind the leader later, as when the mode is switched on again.
         let is_void = gives_up.is_some()
@@ -137,7 +141,7 @@ fn without_confirmed(cx: &Context, view: &ClusterView) -> Op {
     Op::put(Key::Status, status.to_value())
 }
 
-fn free_lock(cx: &Context, view: &ClusterView, gives_up_commits: bool) -> Txn {
+fn free_lock(cx: &Context, view: &ClusterView, why: &Exclusion, gives_up_commits: bool) -> Txn {
     let claimant = epochs::claimant(cx);
     let mut txn = transactions::claim(view, &claimant);
     let strict = cx.settings.cluster.synchronous_mode_strict;
@@ -147,6 +151,8 @@ fn free_lock(cx: &Context, view: &ClusterView, gives_up_commits: bool) -> Txn {
         _ if view.sync.is_active() && outdated::is_outdated(cx) => Some(Vec::new()),
         // The listed standbys may be ahead of us, and would confirm commits that they lack.
         _ if gives_up_commits => Some(Vec::new()),
+        // The listed standbys must be able to take over if the start fails.
+        _ if *why == Exclusion::Restart && sync::keeps_key(&view.sync, &cx.settings.me) => None,
         // `/sync` must name us before the promotion anyway. Writing it with the lock saves a round trip.
         SyncMode::On => Some(sync::pre_promotion(view, &cx.settings.me, strict).standbys),
         SyncMode::Off | SyncMode::Quorum => None,
