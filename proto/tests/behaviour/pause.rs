@@ -127,6 +127,52 @@ fn the_synchronous_standby_stays_listed_while_a_primary_restarts_in_pause() {
     assert!(!claim.expect("a claim").then.iter().any(writes_sync));
 }
 
+/// S3: if the start failed, `/initialize` without `/sync` would let any standby lead.
+#[test]
+fn a_primary_does_not_publish_the_cluster_in_an_emptied_etcd_before_it_has_restarted() {
+    let publishes = |scene: Fixture| {
+        let (decision, _) = scene.key("initialize", None).decide();
+        let is_it = |op: &Op| {
+            matches!(
+                op,
+                Op::Put {
+                    key: proto::dcs::Key::Initialize,
+                    ..
+                }
+            )
+        };
+        decision
+            .actions
+            .iter()
+            .any(|action| matches!(action, Action::Write { txn, .. } if txn.then.iter().any(is_it)))
+    };
+    let running = scene("node1", paused(), json!({}));
+    assert!(publishes(running.clone()));
+    assert!(!publishes(
+        running
+            .down()
+            .with(requested_restart)
+            .with(others_are_silent)
+    ));
+}
+
+#[test]
+fn a_restart_in_pause_waits_for_the_lock_from_a_slow_etcd() {
+    let asked = scene("node1", paused(), json!({}))
+        .down()
+        .with(requested_restart)
+        .with(others_are_silent);
+    let (_, memory) = asked.clone().key("leader", None).decide();
+    let starts_after = |seconds| {
+        let granted = asked.clone().with(|scene| {
+            scene.m = memory.clone();
+            scene.o.now = NOW + Duration::from_secs(seconds);
+        });
+        granted.job().1.is_some()
+    };
+    assert_eq!([9, 10].map(starts_after), [true, false]);
+}
+
 fn others_are_silent(scene: &mut Fixture) {
     scene.o.postgres.sql_at = NOW;
     for name in ["node1", "node2", "node3"] {

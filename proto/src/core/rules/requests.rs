@@ -17,6 +17,17 @@ use std::time::Duration;
 /// How long a request may be blocked, for example by a job that is being cancelled or by an unknown address.
 const PATIENCE: Duration = Duration::from_secs(5);
 
+/// As [`PATIENCE`], for a stopped primary in pause. It queries the other members, and takes the lock from an etcd that
+/// may be slow.
+const PATIENCE_FOR_THE_LOCK: Duration = Duration::from_secs(10);
+
+fn patience(cx: &Context) -> Duration {
+    match cx.paused() && cx.is_down() && !cx.seen.postgres.signal_file {
+        true => PATIENCE_FOR_THE_LOCK,
+        false => PATIENCE,
+    }
+}
+
 /// Records new requests and forgets completed ones.
 pub fn take_note(cx: &mut Context) {
     let requests = &cx.seen.requests;
@@ -27,7 +38,7 @@ pub fn take_note(cx: &mut Context) {
 
 /// Whether the request is too old to start. The agent may have stalled since it arrived.
 fn is_late(cx: &Context, asked: Option<Asked>) -> bool {
-    asked.is_some_and(|asked| cx.seen.now.since(asked.since) >= PATIENCE)
+    asked.is_some_and(|asked| cx.seen.now.since(asked.since) >= patience(cx))
 }
 
 /// Restarts or reinitializes an unresponsive server without waiting for it: these requests are the
@@ -116,8 +127,8 @@ pub fn refuse_what_waits(cx: &mut Context, reason: &Reason) {
         copy.map(|asked| (OperatorRequest::Reinitialize(asked.id), asked)),
     ];
     for (request, asked) in waiting.into_iter().flatten().filter(|_| !begun) {
-        if cx.seen.now.since(asked.since) < PATIENCE {
-            cx.wake(asked.since + PATIENCE);
+        if cx.seen.now.since(asked.since) < patience(cx) {
+            cx.wake(asked.since + patience(cx));
             continue;
         }
         let what = match request {

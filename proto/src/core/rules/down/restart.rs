@@ -1,8 +1,8 @@
 //! An operator requests the start of a stopped PostgreSQL in pause.
 //!
 //! Nothing stops a primary before the pause ends, and a released lock tells the others that its owner cannot write. So a
-//! primary takes the lock before it starts (guarantees S2x, S24). The worst case: the start fails, and the lock is
-//! released again.
+//! primary takes the lock before it starts (guarantees S2x, S24). If the start fails, the lock is released again. The
+//! worst case: the agent ends before that, and a failover then needs `--old-primary-is-down`, as after a reboot in pause.
 
 use crate::core::judge::election::Verdict;
 use crate::core::judge::tenure::Lock;

@@ -39,7 +39,9 @@ pub fn housekeeping(cx: &mut Context) {
     // Guarantees S3, S8: a server with older data or of another system may hold the lock in pause, but does not speak for the cluster.
     let speaks =
         cx.keep_leading && cx.foreign_system().is_none() && older_data::missing(cx).is_none();
-    if matches!(cx.lock, Lock::Mine(_)) && speaks && !leaves {
+    // Guarantee S3: if a restart in pause failed, an emptied etcd would have `/initialize` and no `/sync`.
+    let is_early = cx.paused() && cx.sample().is_none() && !outdated::knows_cluster(cx);
+    if matches!(cx.lock, Lock::Mine(_)) && speaks && !leaves && !is_early {
         leader_keys(cx);
     }
     remove_abandoned_leader_key(cx);
