@@ -185,7 +185,7 @@ pub(super) async fn end_receiver(shared: Arc<Shared>, limit: Duration) -> Result
 pub(super) async fn save_dynamic(shared: Arc<Shared>, dynamic: Map<String, Value>) {
     let dir = shared.ctx.data_dir();
     let saved = disk::on_disk(move || pgdata::save_dynamic(&dir, &dynamic)).await;
-    // A missing data directory is not an error: the clone will contain the source's file.
+    // A missing or empty data directory is not an error: the clone will contain the source's file.
     let missing = |error: &std::io::Error| error.kind() == std::io::ErrorKind::NotFound;
     if let Some(Err(error)) = saved.filter(|saved| !saved.as_ref().is_err_and(missing)) {
         tracing::warn!(

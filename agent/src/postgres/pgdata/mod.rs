@@ -222,7 +222,12 @@ pub fn read_dynamic(dir: &Path) -> Option<Map<String, Value>> {
 }
 
 /// Stores the dynamic configuration, atomically; writes nothing if it is unchanged.
+///
+/// # Errors
+/// `NotFound` if the directory has no data yet.
 pub fn save_dynamic(dir: &Path, dynamic: &Map<String, Value>) -> io::Result<()> {
+    // `pg_basebackup` and `initdb` refuse a directory that is not empty.
+    fs::metadata(dir.join("global/pg_control"))?;
     if read_dynamic(dir).as_ref() == Some(dynamic) {
         return Ok(());
     }
@@ -320,11 +325,20 @@ mod tests {
     }
 
     #[test]
+    fn a_directory_that_awaits_a_clone_stays_empty() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let refused = save_dynamic(dir.path(), &Map::new()).expect_err("no data");
+        assert_eq!(refused.kind(), io::ErrorKind::NotFound);
+        assert_eq!(fs::read_dir(dir.path()).expect("list").count(), 0);
+    }
+
+    #[test]
     fn dynamic_configuration_comes_back_as_stored() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let doc = serde_json::json!({"ttl": 30, "postgresql": {"parameters": {"a": null}}});
         let doc = doc.as_object().expect("object").clone();
         assert_eq!(read_dynamic(dir.path()), None);
+        touch(&dir, "global/pg_control");
         save_dynamic(dir.path(), &doc).expect("save");
         assert_eq!(read_dynamic(dir.path()), Some(doc));
         fs::write(dir.path().join(DYNAMIC_FILE), "{\"ttl\"").expect("tear");
