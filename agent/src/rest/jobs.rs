@@ -115,7 +115,8 @@ pub(super) async fn reinitialize(
         from_leader,
         reply,
     };
-    answer_or(ask_loop(&shared, request, LOOP_LIMIT).await, 503, BUSY)
+    // The HA loop responds after the job's checks, which can be slow. A timeout would not stop the job.
+    answer_or(ask_loop(&shared, request, Duration::MAX).await, 503, BUSY)
 }
 
 /// `POST /reload`.

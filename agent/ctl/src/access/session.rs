@@ -412,7 +412,8 @@ impl Session {
         let answer = match (&method, endpoint) {
             (
                 &Method::POST,
-                "restart" | "switchover" | "failover" | "garden/checkpoint" | "garden/analyze",
+                "restart" | "reinitialize" | "switchover" | "failover" | "garden/checkpoint"
+                | "garden/analyze",
             ) => self.await_work(record, endpoint, body, limit).await,
             _ => {
                 self.request(record, method, Some(endpoint), body, limit)

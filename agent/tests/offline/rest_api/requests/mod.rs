@@ -413,6 +413,33 @@ async fn the_leader_refuses_to_be_reinitialized() {
     assert!(seen.contains("force: true"), "{seen}");
 }
 
+/// The job goes on after a timeout, so the client would take a removal of the data for a refusal.
+#[tokio::test]
+async fn a_reinitialization_is_not_reported_as_refused_while_its_checks_run() {
+    let mut server = Server::start(config(|_| ()), RECORDS, leader).await;
+    server.etcd.put("leader", "gd-b");
+    server.publish(|p| p.view = Some(server.etcd.view()));
+    let stream = tokio::net::TcpStream::connect(server.address).await;
+    let text = "POST /reinitialize HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
+    let slow_loop = async {
+        let Some(RestRequest::Reinitialize { reply, .. }) = server.requests.recv().await else {
+            panic!("another request");
+        };
+        support::clock::in_virtual_time(async {
+            tokio::time::sleep(Duration::from_secs(20)).await
+        })
+        .await;
+        reply
+            .send((200, "reinitialize started".into()))
+            .expect("the server waits");
+    };
+    let (reply, ()) = tokio::join!(
+        support::rest::exchange(stream.expect("connects"), text),
+        slow_loop
+    );
+    assert_eq!(reply.code, 200);
+}
+
 #[tokio::test]
 async fn a_busy_member_loop_blocks_no_other_request() {
     let server = Server::start(config(|_| ()), RECORDS, leader).await;
