@@ -63,7 +63,9 @@ impl Trouble {
     pub fn advice(self) -> &'static str {
         match self {
             Self::CannotWrite => "Check the storage below the data directory and pg_wal",
-            Self::NoSessions => "Check whether the postmaster is stopped, or cannot write its log",
+            Self::NoSessions => {
+                "Check whether its disk is full, and whether the postmaster is stopped or cannot write its log"
+            }
             Self::DiskNearlyFull => {
                 "Check the data directory, pg_wal and each tablespace with df. Enlarge the file system, or remove other files from it, but nothing in pg_wal"
             }
