@@ -400,7 +400,8 @@ async fn copies(tool: &Tool<'_>, settled: &Settled) -> Result<()> {
     let member = tool
         .cluster
         .member(*settled.replicas.first().context("a standby")?)?;
-    let mark = member.data_dir().join("of_the_old_copy");
+    // Files at the top of the data directory count as the operator's, and are kept.
+    let mark = member.data_dir().join("global/of_the_old_copy");
     std::fs::write(&mark, "")?;
     let words = ["reinit", SCOPE, &member.name, "--force", "--wait"];
     let started = format!("Success: reinitialize for member {}", member.name);
