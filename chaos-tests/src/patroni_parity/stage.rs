@@ -6,7 +6,7 @@
 //! | file | |
 //! |---|---|
 //! | `nodeN/dead` | `restore_command` hangs for a minute, even if the file is removed meanwhile |
-//! | `nodeN/data/stuck` | `restore_command` hangs while the file exists. A new copy of the data does not have it |
+//! | `nodeN/data/global/stuck` | `restore_command` hangs while the file exists. A new copy of the data does not have it |
 //! | `nodeN/slow` | `archive_command` hangs |
 //! | `nodeN/archived` | the files that `archive_command` was called for |
 //! | `ctl/refuse` | `pre_promote` fails on the first member that runs it, and only there |
@@ -40,7 +40,7 @@ const EVENTS: [&str; 5] = [
     "on_role_change",
 ];
 const RESTORE: &str =
-    "if [ -e ../dead ]; then sleep 60; fi; while [ -e stuck ]; do sleep 0.2; done; exit 1";
+    "if [ -e ../dead ]; then sleep 60; fi; while [ -e global/stuck ]; do sleep 0.2; done; exit 1";
 
 /// A running cluster with a client that writes all the time.
 #[derive(Debug)]
@@ -129,7 +129,7 @@ impl Stage {
             for file in [
                 member.dir.join("dead"),
                 member.dir.join("slow"),
-                data.join("stuck"),
+                data.join("global/stuck"),
             ] {
                 remove(&file);
             }

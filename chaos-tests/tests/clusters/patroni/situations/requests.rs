@@ -86,7 +86,7 @@ async fn reinitialize_hanging(stage: &Stage, before: &Settled, seen: &mut Seen) 
     let (a, _) = standbys(before)?;
     let member = stage.member(a)?;
     let leader = stage.member(before.leader)?.postgres_port;
-    let stuck = member.data_dir().join("stuck");
+    let stuck = member.data_dir().join("global/stuck");
     stage.lay(&stuck)?;
     hang(stage, a).await?;
     let answer = stage.ask(a, "/reinitialize", json!({"force": true})).await;
@@ -96,16 +96,16 @@ async fn reinitialize_hanging(stage: &Stage, before: &Settled, seen: &mut Seen) 
     seen.demand(done.is_some(), "a hanging standby cannot be repaired");
     if done.is_none() {
         // The standby does not hang any more. The old request must not be carried out now.
-        std::fs::rename(&stuck, member.data_dir().join("was_stuck"))?;
+        std::fs::rename(&stuck, member.data_dir().join("global/was_stuck"))?;
         streams_within(member, leader, NOTICED).await;
         tokio::time::sleep(LATER).await;
-        let thrown = !member.data_dir().join("was_stuck").exists();
+        let thrown = !member.data_dir().join("global/was_stuck").exists();
         seen.tell(
             "its data is thrown away later",
             if thrown { "yes" } else { "no" },
         );
     }
-    remove(&member.data_dir().join("was_stuck"));
+    remove(&member.data_dir().join("global/was_stuck"));
     Ok(())
 }
 
