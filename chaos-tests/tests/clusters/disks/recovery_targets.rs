@@ -182,7 +182,7 @@ mod long {
             // A rewind from a later position can give the right rows by chance.
             cluster
                 .member(1)?
-                .logs("is another branch with the leader's number")
+                .logs("the source has another timeline with the same number")
                 .await
         });
     }
