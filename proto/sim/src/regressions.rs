@@ -470,4 +470,8 @@ const CONDITIONED: &[Conditioned] = &[
         (Kind::Restart, 6_339_000_000, 1, 1, 1, 3_836_407_500, false),
         (Kind::PowerLoss, 4_122_000_000, 5_000, 0, 1, 3_836_407_500, true),
     ]) },
+    Conditioned { archive: false, conditions: Conditions { impatient: true, rejecting: true, ..UNATTENDED }, row: ("a leader behind a rejecting firewall does not take a standby that was starting for one that was shut down", 84_095, Shape { preset: Some(&DEFAULTS), nodes: 2, profile: "", rewind: false, wipe: false, quiet: true, ..TUNED }, &[
+        (Kind::Isolate, 55_102_061_892, 45_242, 1, 0, 1_154_326_316, false),
+        (Kind::PgCrash, 55_021_061_892, 27_119, 0, 1, 3_959_687_318, false),
+    ]) },
 ];

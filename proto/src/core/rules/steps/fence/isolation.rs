@@ -13,7 +13,7 @@ use crate::core::rules::context::Context;
 use crate::core::rules::steps::peers::{self, Whom};
 use crate::core::seen::{HeldRecord, Host, PeerAnswer, Task, TaskResult};
 use crate::dcs::txn::TxnOutcome;
-use crate::dcs::{ClusterView, Compare, Key, MemberRecord, Txn};
+use crate::dcs::{ClusterView, Compare, Key, PgState, Txn};
 use crate::ids::{Epoch, MemberName, Revision};
 use crate::time::MonoTime;
 use std::ops::RangeInclusive;
@@ -212,11 +212,15 @@ fn streams(cx: &Context, name: &MemberName) -> bool {
     senders.any(|sender| name.same_standby(&sender.application_name))
 }
 
-/// Whether a standby's stream has ended although it was not shut down.
+/// Whether a standby's stream has ended although it was not shut down. Without etcd its key is no longer updated for us,
+/// so a server that its agent was about to start may be running by now.
 fn has_disconnected(cx: &Context, name: &MemberName) -> bool {
-    cx.sample().is_some()
-        && cx.member(name).is_some_and(MemberRecord::is_running)
-        && !streams(cx, name)
+    use PgState::{Crashed, Restarting, Running, StartFailed, Starting};
+    let state = cx.member(name).and_then(|member| member.state.as_deref());
+    let may_run = [Running, Starting, Restarting, Crashed, StartFailed]
+        .iter()
+        .any(|known| state == Some(known.as_str()));
+    cx.sample().is_some() && may_run && !streams(cx, name)
 }
 
 /// The period in which the lease was last extended, and the length by which the standbys wait.
