@@ -3,6 +3,7 @@
 use super::notes::Notes;
 use super::{Agent, Documents, Patient};
 use garden_report::overview::problems;
+use garden_report::rest::live::SILENT;
 use proto::ids::MemberName;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -39,6 +40,17 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
             }
             Agent::Answers(documents) => documents,
         };
+        let record = patient.cluster.view.member(name);
+        // The first request has a shorter timeout, and most checks need its response.
+        if record.is_some_and(|record| record.state.as_deref() == Some(SILENT)) {
+            notes.warn(
+                CHECK,
+                format!(
+                    "the agent of {name} was slow to respond, so most checks left it out: run `gardenctl doctor` again, \
+                     and check the load of its machine"
+                ),
+            );
+        }
         clock_and_fencing(name, documents, notes);
         let scope = &patient.cluster.scope;
         if let Some(report) = &documents.report

@@ -201,7 +201,7 @@ pub fn commits_blocked(facts: &Facts) -> Option<Problem> {
             true => {
                 "None is left, but PostgreSQL stops waiting only when its running checkpoint ends"
             }
-            false => "Check their disks, and the network to them",
+            false => "Check their logs, their disks, and the network to them",
         };
         Some(Problem::new(&fact, Some(action)).critical_if(true))
     })

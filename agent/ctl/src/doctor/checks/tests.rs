@@ -1,12 +1,14 @@
 //! No check passes without the data of those of whom it speaks.
 
-use super::super::{Agent, Documents, Level, Patient, Store};
+use super::super::{Agent, Documents, Finding, Level, Patient, Store};
 use crate::access::cluster::Cluster;
 use garden_client::etcd::{EtcdClient, EtcdMember, EtcdStatus};
 use garden_config::EtcdConfig;
+use garden_report::rest::live::SILENT;
 use garden_report::rest::profile::Profile;
 use garden_report::rest::{MemberReport, records};
 use proto::dcs::Keyspace;
+use proto::ids::MemberName;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -134,6 +136,22 @@ async fn beside_a_silent_member_only_the_checks_pass_that_do_not_speak_of_it() {
         passed_with(&cluster, "a", silent()),
         ["local configuration"].into()
     );
+}
+
+#[tokio::test]
+async fn an_agent_that_responds_only_to_the_later_request_is_reported() {
+    let mut cluster = cluster();
+    let entry = cluster
+        .view
+        .members
+        .get_mut(&MemberName::from("b"))
+        .unwrap();
+    entry.record.state = Some(SILENT.into());
+    let findings = super::all(&patient(&cluster));
+    let warns = |finding: &Finding| {
+        finding.level == Level::Warn && finding.text.starts_with("the agent of b was slow")
+    };
+    assert!(findings.iter().any(warns), "{findings:#?}");
 }
 
 #[tokio::test]
