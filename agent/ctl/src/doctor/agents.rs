@@ -46,8 +46,8 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
             notes.warn(
                 CHECK,
                 format!(
-                    "the agent of {name} was slow to respond, so most checks left it out: run `gardenctl doctor` again, \
-                     and check the load of its machine"
+                    "the agent of {name} did not respond at first, so most checks left it out: run `gardenctl doctor` again, \
+                     and check the load of its machine if this recurs"
                 ),
             );
         }

@@ -149,7 +149,7 @@ async fn an_agent_that_responds_only_to_the_later_request_is_reported() {
     entry.record.state = Some(SILENT.into());
     let findings = super::all(&patient(&cluster));
     let warns = |finding: &Finding| {
-        finding.level == Level::Warn && finding.text.starts_with("the agent of b was slow")
+        finding.level == Level::Warn && finding.text.starts_with("the agent of b did not")
     };
     assert!(findings.iter().any(warns), "{findings:#?}");
 }
