@@ -29,6 +29,7 @@ overwrite_through_changes_of_leader() {
     finish users
     [ "$(field files failed)" -gt 0 ] || die "no upload was interrupted"
     [ "$(field files lost)" = 0 ] || die "a change of leader has destroyed files"
+    report_pause "a file was unavailable" "$(field files longest_wait_s)" 60
     [ "$(field users users_failed)" = 0 ] || { grep /user "$work/client-users.err" && die "a change of leader leads users to the login page"; }
 }
 

@@ -4,7 +4,7 @@
     overwrites.py GATEWAY SERVICE_KEY
 
 After a failed upload, a client continues with a new name, because another overwrite would hide the loss. A file is lost
-if it cannot be downloaded within a minute of that failure, or at the end.
+if it cannot be downloaded when the last leader has had the time for all passes of its repair.
 """
 
 import concurrent.futures
@@ -19,7 +19,9 @@ import urllib.request
 import uuid
 
 stop = threading.Event()
-PATIENCE_S = 60
+given_up = threading.Event()
+# The passes of repair_bucket.py pause for 260 s in all.
+REPAIR_S = 360
 watchers = concurrent.futures.ThreadPoolExecutor(256)
 waits: dict[str, concurrent.futures.Future[float]] = {}
 
@@ -34,12 +36,10 @@ def works(name: str, content: bytes | None = None) -> bool:
 
 
 def wait_for(name: str) -> float:
-    """Returns the seconds until the file can be downloaded, or infinity."""
+    """Returns the seconds until the file can be downloaded, or until the wait has been given up."""
     began = time.monotonic()
-    while not works(name):
-        if time.monotonic() - began > PATIENCE_S:
-            return float("inf")
-        time.sleep(1)
+    while not works(name) and not given_up.wait(1):
+        pass
     return time.monotonic() - began
 
 
@@ -61,7 +61,9 @@ with concurrent.futures.ThreadPoolExecutor(8) as pool:
     clients = [pool.submit(client) for _ in range(8)]
     results = [upload for running in clients for upload in running.result()]
 stored = [name for name, succeeded in results if succeeded]
-seconds = {name: wait.result() for name, wait in waits.items()}
-lost = [name for name in set(stored) if seconds.get(name, 0) > PATIENCE_S or not any(works(name) for _ in range(3))]
+concurrent.futures.wait(waits.values(), REPAIR_S)
+given_up.set()
+seconds = [wait.result() for wait in waits.values()]
+lost = [name for name in set(stored) if not any(works(name) for _ in range(3))]
 print(json.dumps({"uploads": len(stored), "failed": len(results) - len(stored), "files": len(set(stored)), "lost": len(lost),
-                  "longest_wait_s": round(min(max(seconds.values(), default=0), PATIENCE_S), 1)}))
+                  "longest_wait_s": round(max(seconds, default=0), 1)}))
