@@ -205,7 +205,8 @@ fn a_major_upgrade_keeps_unlogged_rows_and_does_not_wait_for_a_lease() {
         ensure!(leader.sql("SELECT count(*) FROM unlogged").await? == "1");
         let log = leader.log_since(from);
         ensure!(!log.contains("may still lead"), "{log}");
-        cluster.ctl_ok(&["switchover", "--force"]).await?;
+        let output = cluster.ctl_ok(&["switchover", "--force"]).await?;
+        ensure!(output.contains("Successfully switched over"), "{output}");
         let settled = cluster.settle(SETTLE_LIMIT).await?;
         ensure!(settled.leader != 0 && settled.timeline == 2, "{settled:?}");
         for member in cluster.members() {

@@ -243,12 +243,14 @@ impl HandoverRequest {
             return None;
         }
         let leader = view.leader_name();
+        // A later write of this agent raises the view's revision before the watch has delivered the request.
+        let is_removed = view.failover.is_none() && view.failover_modified >= Some(written);
         match leader.filter(|leader| Some(*leader) != before) {
             Some(leader) if awaits_promotion(view, leader) => None,
             Some(leader) => Some(self.succeeded(leader)),
             // Report a failure if the request was removed and the leader is unchanged. If the old
             // leader has released the lock, keep waiting for its successor.
-            None if view.failover.is_none() && (leader.is_some() || before.is_none()) => {
+            None if is_removed && (leader.is_some() || before.is_none()) => {
                 Some(Reply::new(503, format!("{} failed", self.kind.title())))
             }
             None => None,

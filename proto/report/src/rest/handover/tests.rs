@@ -226,6 +226,21 @@ fn the_result_is_read_from_the_records() {
     );
 }
 
+/// An agent applies its own writes before the watch delivers earlier ones, such as the request.
+#[test]
+fn a_view_that_has_skipped_the_request_reports_no_failure() {
+    let open = parse(Switchover, json!({"leader": "a"}), false).expect("valid");
+    let written = Revision(6);
+    for entries in [
+        &[("leader", "a")][..],
+        &[("leader", "a"), ("failover", "{}")],
+    ] {
+        let mut view = view(entries);
+        view.revision = Revision(7);
+        assert_eq!(open.progress(&view, Some(&"a".into()), written), None);
+    }
+}
+
 #[test]
 fn replacing_a_scheduled_switchover_is_reported() {
     let now = parse(Switchover, json!({"leader": "a", "candidate": "b"}), false).expect("valid");
@@ -249,7 +264,11 @@ fn the_lock_alone_is_no_success_while_pre_promote_may_refuse() {
     let ours = proto::core::judge::protocol::capabilities();
     let code = |leader: &str, role: &str| {
         let member = json!({"role": role, "garden": ours}).to_string();
-        let view = view(&[("leader", leader), ("members/b", &member)]);
+        let view = view(&[
+            ("leader", leader),
+            ("members/b", &member),
+            ("failover", "{}"),
+        ]);
         let reply = to_b.progress(&view, Some(&"a".into()), Revision(5));
         reply.map(|reply| reply.code)
     };
