@@ -91,7 +91,8 @@ update() {
     echo "    one node at a time was replaced, the changed setting applies, and the stack was verified again"
 }
 
-# A stack of the last release, with its agent. That release cannot move the domain, and stumbles over the unfinished upload.
+# A stack of the last release, with its agent. That release cannot move the domain, the foreign table, the key into
+# the omitted extension and the generated column, and stumbles over the unfinished upload.
 deploy_last_release() {
     local image dir=$work/released
     mkdir -p "$dir/image"
@@ -102,6 +103,7 @@ deploy_last_release() {
     docker save "${names[@]}" -o "$dir/images.tar"
     docker tag "$image" gardenos/postgres:15
     old_sql crm 'alter domain masks.method drop constraint method_check'
+    old_sql crm 'drop foreign data wrapper payments cascade; drop table sales.logins, sales.invoices'
     inside rm -r /srv/supabase/volumes/storage/multiparts
     script=$dir/deploy/deploy-gardenos-prod-to-hetzner.sh succeeds deploy --images "$dir/images.tar"
 }
