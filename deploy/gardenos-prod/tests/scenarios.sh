@@ -91,8 +91,8 @@ update() {
     echo "    one node at a time was replaced, the changed setting applies, and the stack was verified again"
 }
 
-# A stack of the last release, with its agent. That release cannot move the domain, the foreign table, the key into
-# the omitted extension and the generated column, and stumbles over the unfinished upload.
+# A stack of the last release, with its agent. That release cannot move the domain or the foreign table, and stumbles
+# over the unfinished upload. The two dropped tables test later additions to the script.
 deploy_last_release() {
     local image dir=$work/released
     mkdir -p "$dir/image"
