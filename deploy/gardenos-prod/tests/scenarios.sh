@@ -112,7 +112,8 @@ earlier_release() {
     say "a deployment over one of the last release"
     start_old_server
     deploy_last_release
-    (old_takes_writes lost) || die "that release has closed the old database, so this test proves nothing"
+    # Its locks outlive its script by one heartbeat. The subshell keeps this row out of the expected ones.
+    (wait_until 70 "that release leaves the old database writable, which this test needs" old_takes_writes lost)
     update
     expect_said '^warning: the old database was changed after the cutover.*: sales.writes '
     ! old_takes_writes closed || die "the old database still accepts writes"
