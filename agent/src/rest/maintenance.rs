@@ -13,7 +13,7 @@ use axum::extract::State;
 use garden_report::rest::Published;
 use garden_report::rest::json::to_text;
 use garden_report::rest::status::sample;
-use proto::dcs::PgRole;
+use proto::dcs::{ClusterView, PgRole};
 use proto::time::MonoTime;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -128,12 +128,30 @@ pub(super) async fn check_restart(
         .map(Some)
 }
 
+/// The revision of `/config`; 0 if it is missing or unknown.
+fn config_revision(view: Option<&ClusterView>) -> i64 {
+    let modified = view.and_then(|view| view.config.modified());
+    modified.map_or(0, |revision| revision.0)
+}
+
+/// The least revision of `/config` that includes all its changes up to `revision`; `None` if etcd does not respond.
+async fn required_config(shared: &Shared, revision: i64) -> Option<i64> {
+    if config_revision(shared.published().view.as_deref()) >= revision {
+        return Some(revision);
+    }
+    let stored = ClusterView::read(&shared.state.etcd.read(shared.etcd_limit()).await?);
+    Some(config_revision(Some(&stored)).min(revision))
+}
+
 /// Waits until PostgreSQL has loaded the configuration, and the status has the pending restarts that follow from it.
 async fn applied(shared: &Shared, revision: i64) -> Option<()> {
+    // This agent's own writes raise the view's revision before the watch has delivered earlier changes.
+    let required = required_config(shared, revision).await?;
     let mut published = shared.state.published.clone();
     let loaded = |now: &Arc<Published>| {
         let seen = now.view.as_ref().map_or(0, |view| view.revision.0);
         seen >= revision
+            && config_revision(now.view.as_deref()) >= required
             && now
                 .postgres
                 .conf

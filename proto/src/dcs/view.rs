@@ -26,7 +26,7 @@ pub struct Entry {
 pub struct Snapshot {
     /// The etcd cluster that answered. A different id means that etcd was replaced (S23).
     pub cluster_id: u64,
-    /// The etcd revision up to which the snapshot contains all changes.
+    /// The revision of the newest change. Earlier ones may be missing if this member made it ([`super::Watched`]).
     pub revision: Revision,
     /// The entries, by their path below the prefix.
     pub entries: BTreeMap<String, Entry>,
@@ -122,7 +122,7 @@ pub struct Garbled {
 pub struct ClusterView {
     /// The ID of the etcd cluster.
     pub cluster_id: u64,
-    /// The etcd revision up to which the view contains all changes.
+    /// [`Snapshot::revision`].
     pub revision: Revision,
     /// `/leader`, when it exists with a name in it.
     pub leader: Option<LeaderRecord>,

@@ -3,7 +3,7 @@
 mod peers;
 
 use garden_agent::rest::RestRequest;
-use proto::core::seen::Refusal;
+use proto::core::seen::{AppliedConf, Refusal};
 use proto::ids::Revision;
 use std::sync::Arc;
 use std::time::Duration;
@@ -452,4 +452,32 @@ async fn a_busy_member_loop_blocks_no_other_request() {
         "the queue is full"
     );
     assert_eq!(server.code("GET", "/primary").await, 200);
+}
+
+/// An agent applies its own writes before the watch delivers earlier ones, such as a new `/config`.
+#[tokio::test]
+async fn a_configuration_that_the_view_has_skipped_is_not_reported_as_applied() {
+    let server = Server::start(config(|_| {}), RECORDS, leader).await;
+    server.etcd.put("config", r#"{"ttl":40}"#);
+    let changed = server.etcd.view().revision.0;
+    server.etcd.put("status", "{}");
+    let own_write = server.etcd.view().revision;
+    server.publish(|published| {
+        Arc::make_mut(published.view.as_mut().expect("a view")).revision = own_write;
+        let postgres = Arc::make_mut(&mut published.postgres);
+        postgres.sql_at = published.at + Duration::from_secs(3600);
+        postgres.conf = Some(AppliedConf {
+            generation: published.settings.conf_generation,
+            ..AppliedConf::default()
+        });
+    });
+    let is_applied = async |revision: i64| {
+        let target = format!("/garden/restart?revision={revision}");
+        let reply = server.ask("GET", &target, None).await;
+        reply.body.contains(r#""applied": true"#)
+    };
+    assert!(!is_applied(changed).await);
+    server.publish(|published| published.view = Some(server.etcd.view()));
+    assert!(is_applied(changed).await);
+    assert!(is_applied(own_write.0).await);
 }
