@@ -85,26 +85,7 @@ fn print_outlook(facts: &garden_report::overview::Facts) {
         print(&format!("Writes: {why}."), 0);
     }
     if let Some(way_out) = WayOut::of(facts) {
-        let when = if let Some(name) = WayOut::promoting(facts) {
-            format!("{name} is being promoted, so wait. Only if that hangs")
-        } else if facts.has_unattended_primary() && !facts.config.pause {
-            // In pause the standbys do not check whether that server responds.
-            String::from(
-                "The last leader may still take writes, so start its agent. Only if that is impossible",
-            )
-        } else if let Some(name) = WayOut::recovering(facts) {
-            format!(
-                "{name} is starting again and may have the last commits, so wait. Only if that takes too long"
-            )
-        } else if let Some(name) = WayOut::stopped_in_pause(facts) {
-            format!(
-                "{name} has led last, and is not started in pause, so run `gardenctl restart {} {name}`. No commit is lost. Only if that fails",
-                facts.scope
-            )
-        } else {
-            String::from("To restore writes now")
-        };
-        print(&format!("{when}: {}.", way_out.text(facts)), 0);
+        print(&way_out.sentences(facts), 0);
     }
     print(&format!("Failover: {}.", verdict::failover_line(facts)), 0);
 }

@@ -118,6 +118,30 @@ fn a_primary_without_its_agent_must_be_stopped_before_a_failover() {
     assert_eq!(needs_stop(&facts), (true, true));
 }
 
+/// An election keeps the synchronous commits, and a failover in pause may not.
+#[test]
+fn in_pause_the_advice_to_resume_precedes_a_failover_if_that_loses_nothing() {
+    let advice = |pause: bool, sync: Value| {
+        let config = json!({"pause": pause, "synchronous_mode": true});
+        let facts =
+            cluster(&json!({"leader": null, "members/a": null, "config": config, "sync": sync}));
+        WayOut::of(&facts).expect("no leader").sentences(&facts)
+    };
+    let listing = |name: &str| json!({"leader": "a", "sync_standby": name});
+    let paused = advice(true, listing("c"));
+    let (first, _) = paused.split_once("`gardenctl failover").expect(&paused);
+    assert!(first.starts_with("To restore writes now: "), "{paused}");
+    assert!(first.contains("`gardenctl resume demo "), "{paused}");
+    for (pause, sync) in [
+        (false, listing("c")),
+        (true, listing("lost")),
+        (true, Value::Null),
+    ] {
+        let advice = advice(pause, sync);
+        assert!(!advice.contains("resume"), "{advice}");
+    }
+}
+
 #[test]
 fn a_command_comes_from_the_action_and_has_nothing_that_a_shell_interprets() {
     let report = json!({"not_reloaded": "run `gardenctl remove demo`"});

@@ -28,7 +28,7 @@ pub enum WayOut {
     RepairLogin(MemberName),
     /// This standby cannot reach etcd, and a failover would be passed on to it because it has more WAL.
     Reconnect(MemberName),
-    /// No PostgreSQL runs, and none is started in pause.
+    /// Only the pause keeps the members from starting PostgreSQL and electing a leader.
     Resume,
     /// No member that could be promoted runs.
     StartMember,
@@ -102,7 +102,7 @@ impl WayOut {
     }
 
     /// The leader, if it is still a standby and works. Its promotion restores writes without an operator.
-    pub fn promoting(facts: &Facts) -> Option<&MemberName> {
+    pub(super) fn promoting(facts: &Facts) -> Option<&MemberName> {
         let record = facts.leader_record()?;
         let is_due = !facts.config.pause && facts.config.standby_cluster.is_none();
         let promotes = is_due && record.is_running() && works(record) && !record.is_primary();
@@ -110,7 +110,7 @@ impl WayOut {
     }
 
     /// The last leader, if it has not released the lock and its agent is starting PostgreSQL.
-    pub fn recovering(facts: &Facts) -> Option<&MemberName> {
+    fn recovering(facts: &Facts) -> Option<&MemberName> {
         let record = &facts.view.record.as_ref()?.record;
         let state = facts.view.member(&record.owner)?.state.as_deref();
         let starts = state == Some(PgState::Starting.as_str());
@@ -119,7 +119,7 @@ impl WayOut {
     }
 
     /// The last leader, if its agent runs and only the pause keeps it from starting PostgreSQL. That start loses nothing.
-    pub fn stopped_in_pause(facts: &Facts) -> Option<&MemberName> {
+    pub(super) fn stopped_in_pause(facts: &Facts) -> Option<&MemberName> {
         let name = &facts.view.record.as_ref()?.record.owner;
         let record = facts.view.member(name)?;
         let report = facts.reports.get(name)?.as_ref().ok()?;
@@ -141,6 +141,35 @@ impl WayOut {
                 .any(|report| report.has_cause(Cause::NotLastPrimary));
         let has_data = works(record) && !facts.lacks_data(name.as_str());
         (is_stopped && is_last && has_data && !is_outdated).then_some(name)
+    }
+
+    /// The advice, after the step that loses less, if there is one.
+    pub fn sentences(&self, facts: &Facts) -> String {
+        let when = if let Some(name) = Self::promoting(facts) {
+            format!("{name} is being promoted, so wait. Only if that hangs")
+        } else if facts.has_unattended_primary() && !facts.config.pause {
+            // In pause the standbys do not check whether that server responds.
+            String::from(
+                "The last leader may still take writes, so start its agent. Only if that is impossible",
+            )
+        } else if let Some(name) = Self::recovering(facts) {
+            format!(
+                "{name} is starting again and may have the last commits, so wait. Only if that takes too long"
+            )
+        } else if let Some(name) = Self::stopped_in_pause(facts) {
+            format!(
+                "{name} has led last, and is not started in pause, so run `gardenctl restart {} {name}`. No commit is lost. Only if that fails",
+                facts.scope
+            )
+        } else if is_complete_after_resume(facts) {
+            let resume = Self::Resume.text(facts);
+            format!(
+                "To restore writes now: {resume}. Only if no member takes over, or the pause must continue"
+            )
+        } else {
+            String::from("To restore writes now")
+        };
+        format!("{when}: {}.", self.text(facts))
     }
 
     /// The advice, without a final full stop.
@@ -207,6 +236,17 @@ impl WayOut {
             ),
         }
     }
+}
+
+/// Whether only the pause prevents the election of a standby that has every synchronous commit.
+fn is_complete_after_resume(facts: &Facts) -> bool {
+    let mut resumed = facts.clone();
+    resumed.config.pause = false;
+    let is_complete = match WayOut::of(&resumed) {
+        Some(WayOut::Failover { is_complete, .. }) => is_complete,
+        _ => false,
+    };
+    facts.config.pause && facts.leader().is_none() && is_complete
 }
 
 /// A voter that cannot reach etcd, and has at least the WAL of the best candidate. Its key stays if only etcd's responses
