@@ -6,6 +6,8 @@
 has_released_dump() { [ -d "$var/after-cutover" ] && [ ! -L "$var/after-cutover" ]; }
 date_released_dump() { ! has_released_dump || mv "$var/after-cutover" "$var/after-cutover-$(date -u -r "$var/after-cutover" +%Y%m%dT%H%M%SZ)"; }
 
+is_primary() { [ "$(target_sql "$1" postgres 'select pg_is_in_recovery()')" = f ]; }
+
 # end_writes LEADER: stops everything but the leader and etcd. Without a standby, the leader acknowledges no commit, even
 # to a client of its own port, and no failover can interrupt the dump.
 end_writes() {
@@ -19,7 +21,8 @@ end_writes() {
         trap "rm -f $var/rolled-back; docker start ${others[*]} >/dev/null && say 'nothing was rolled back; the new stack runs again'" EXIT
         docker stop "${others[@]}" >/dev/null
     fi
-    [ "$(target_sql "$1" postgres 'select pg_is_in_recovery()')" = f ] || die "the leader has just changed; run the command again"
+    # If etcd stalls while the standbys stop, the leader steps down, and is elected again unless another has led.
+    wait_until 30 is_primary "$1" || die "the leader has just changed; run the command again"
     # A commit that waits for a standby keeps its locks, such as that of a pg_cron job, and would block the dump.
     docker exec --detach -e "PGOPTIONS=$safe_path" "$1" psql -U postgres -d postgres -Xqc "do 'begin
         while not exists (select from pg_stat_replication where usename = ''replicator'') loop

@@ -10,6 +10,7 @@ failure_checks() {
     drops_misspelt_extension
     waits_while_there_is_progress
     counts_available_memory
+    rollback_outlasts_an_election
     replaces_sources
     names_wrong_architecture
     ignores_unfinished_uploads
@@ -79,6 +80,14 @@ asks_before_deleting_a_used_cluster() {
     reports bad=1 on_mock_host "$host"'; ASK=no YES=yes; touch "$var/rolled-back"; show'
     reports bad=1 on_mock_host "$host"'; ASK=no YES=yes WITHOUT_OLD=yes; echo dump >"$var/rolled-back"; show'
     reports 'its dump stays in dump' on_mock_host "$host"'; ASK=yes YES=no; echo dump >"$var/rolled-back"; show'
+}
+
+# The leader is in recovery for this many checks, each of which takes ten seconds of the shell's clock.
+rollback_outlasts_an_election() {
+    local host='setting() { :; }; forget() { :; }; docker() { :; }; slowdown() { echo 1; }; sleep() { SECONDS=$((SECONDS + 10)); }
+        target_sql() { echo >>"$var/checks"; if [ "$(wc -l <"$var/checks")" -gt "$checks" ]; then echo f; else echo t; fi; }'
+    reports 'can be dumped' on_mock_host "$host; checks=2; end_writes leader; echo can be dumped"
+    reports 'the leader has just changed' on_mock_host "$host; checks=99; end_writes leader"
 }
 
 names_wrong_architecture() {
