@@ -15,8 +15,9 @@ make_laptop() {
     done
     script=$work/deploy-gardenos-prod-to-hetzner.sh setup_script=$work/setup-local-for-hetzner-gardenos.sh
     for name in "$script" "$setup_script"; do
+        # A test that was started in the background inherits an ignored SIGINT, which no shell can trap again.
         # shellcheck disable=SC2016 # for that shell
-        printf '#!/bin/sh\nPATH=${MOCKS:+$MOCKS:}%q exec sh %q "$@"\n' "$bin" "$1/deploy/${name##*/}" >"$name"
+        printf '#!/bin/sh\nexec env --default-signal=INT PATH="${MOCKS:+$MOCKS:}"%q sh %q "$@"\n' "$bin" "$1/deploy/${name##*/}" >"$name"
         chmod 755 "$name"
     done
 }
