@@ -143,6 +143,22 @@ fn in_pause_the_advice_to_resume_precedes_a_failover_if_that_loses_nothing() {
 }
 
 #[test]
+fn the_advice_to_resume_does_not_wait_for_the_lease_of_a_lost_leader() {
+    let advises_resume = |state: &str| {
+        let facts = cluster(&json!({
+            "members/a": {"state": state},
+            "config": {"pause": true, "synchronous_mode": true},
+            "sync": {"leader": "a", "sync_standby": "c"},
+        }));
+        let advice = WayOut::of(&facts).expect("no primary").sentences(&facts);
+        advice.contains("`gardenctl resume demo ")
+    };
+    assert!(advises_resume(live::SILENT));
+    // This leader's agent keeps the lock, so no election would follow.
+    assert!(!advises_resume("stopped"));
+}
+
+#[test]
 fn a_command_comes_from_the_action_and_has_nothing_that_a_shell_interprets() {
     let report = json!({"not_reloaded": "run `gardenctl remove demo`"});
     for (name, command) in [("b", Some("gardenctl reload demo b")), ("b;id", None)] {

@@ -246,7 +246,10 @@ fn is_complete_after_resume(facts: &Facts) -> bool {
         Some(WayOut::Failover { is_complete, .. }) => is_complete,
         _ => false,
     };
-    facts.config.pause && facts.leader().is_none() && is_complete
+    // The lock of a lost leader remains until its lease ends.
+    let is_silent = |record: &MemberRecord| record.state.as_deref() == Some(SILENT);
+    let is_lost = facts.leader().is_none() || facts.leader_record().is_some_and(is_silent);
+    facts.config.pause && is_lost && is_complete
 }
 
 /// A voter that cannot reach etcd, and has at least the WAL of the best candidate. Its key stays if only etcd's responses
