@@ -79,7 +79,7 @@ pub const ABOUT_RULES: &[(&str, &str)] = &[
     ),
     (
         "paused-down",
-        "Run `gardenctl restart {scope} {member}`. If this member has led, do that before `gardenctl resume {scope}`, or a standby may take over without its last asynchronous commits",
+        "Run `gardenctl restart {scope} {member}`. If this member has led, do that before `gardenctl resume {scope}`, or a standby may take over without its last asynchronous commits. If another member has replaced it as the leader, resume instead",
     ),
     (
         "promotion-stuck",

@@ -105,7 +105,7 @@ impl Receipt {
                 "{old} was rewound or rebuilt, and its record has expired or could not be made"
             ),
             Basis::NoJournal => format!(
-                "the journal of {old} does not cover this change, as after a new disk or an upgrade"
+                "the journal of {old} does not cover this change, as after a new disk or an upgrade, or if it has returned during a pause"
             ),
             Basis::OtherSoftware => {
                 format!("{old} runs Patroni or an older agent, which keep no record")
