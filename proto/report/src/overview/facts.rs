@@ -182,6 +182,12 @@ impl Facts {
         self.leader().is_none() && reports.any(|report| report.has_rule("race-unattended"))
     }
 
+    /// Whether the cluster is paused for a migration, and its leader lock is still in etcd's v2 store.
+    pub fn is_moving_from_v2(&self) -> bool {
+        let mut reports = self.reports.values().flatten();
+        self.config.pause && reports.any(|report| report.has_rule("lives-in-v2"))
+    }
+
     /// Whether etcd may be unreachable only from the member that collected these facts. That is the
     /// case if another member reports contact with etcd, or if no other member has responded.
     pub fn others_may_reach_etcd(&self) -> bool {

@@ -144,14 +144,15 @@ pub fn notes(facts: &Facts) -> Vec<Problem> {
     notes
 }
 
+/// The advice while [`Facts::is_moving_from_v2`].
+pub const LEAVE_PAUSED: &str = "Do not resume it: `migrate-node` does that after the last node";
+
 fn of_cluster(facts: &Facts) -> Vec<Problem> {
     let (scope, mut found) = (&facts.scope, Vec::new());
-    let mut reports = facts.reports.values().flatten();
-    let moving = reports.any(|report| report.has_rule("lives-in-v2"));
-    if facts.config.pause && moving {
+    if facts.is_moving_from_v2() {
         found.push(Problem::new(
             "the cluster is paused while it moves out of etcd's v2 store",
-            Some("Do not resume it: `migrate-node` does that after the last node"),
+            Some(LEAVE_PAUSED),
         ));
     } else if facts.config.pause {
         found.push(Problem::new(

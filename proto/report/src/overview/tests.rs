@@ -158,6 +158,27 @@ fn the_advice_to_resume_does_not_wait_for_the_lease_of_a_lost_leader() {
     assert!(!advises_resume("stopped"));
 }
 
+/// The leader is then a Patroni whose lock the agents cannot see.
+#[test]
+fn nothing_advises_to_resume_a_cluster_that_moves_out_of_the_v2_store() {
+    let mut facts = cluster(&json!({
+        "leader": null, "members/a": null,
+        "config": {"pause": true, "synchronous_mode": true},
+        "sync": {"leader": "a", "sync_standby": "c"},
+    }));
+    let report = MemberReport::parse(&json!({"rule": "lives-in-v2"}));
+    facts.reports.insert("b".into(), Ok(report));
+    for text in [
+        verdict::failover_line(&facts),
+        verdict::no_leader_line(&facts),
+        Overview::of(&facts).verdict(),
+        WayOut::of(&facts).expect("no leader").sentences(&facts),
+    ] {
+        assert!(!text.contains("gardenctl resume"), "{text}");
+        assert!(text.contains("`migrate-node`"), "{text}");
+    }
+}
+
 #[test]
 fn a_command_comes_from_the_action_and_has_nothing_that_a_shell_interprets() {
     let report = json!({"not_reloaded": "run `gardenctl remove demo`"});

@@ -1,6 +1,7 @@
 //! Describes the state of the cluster and the failover forecast in sentences.
 
 use super::forecast::{self, Blocker, Forecast, Loss};
+use super::problems::LEAVE_PAUSED;
 use super::{Facts, Severity, WayOut};
 use crate::rest::cluster::is_promoting;
 use crate::rest::live::SILENT;
@@ -135,6 +136,7 @@ fn remedy(facts: &Facts, blocker: Blocker) -> String {
         }
         Blocker::EtcdFull => String::from("`gardenctl doctor` shows how to free space"),
         Blocker::RecordUnreadable => String::from("Correct or delete the key"),
+        Blocker::Paused if facts.is_moving_from_v2() => String::from(LEAVE_PAUSED),
         Blocker::Paused if facts.leader().is_none() => match WayOut::stopped_in_pause(facts) {
             Some(name) => format!(
                 "Run `gardenctl restart {0} {name}` first, because {name} has led last. Then `gardenctl resume {0}` ends the pause",

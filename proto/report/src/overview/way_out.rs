@@ -145,7 +145,11 @@ impl WayOut {
 
     /// The advice, after the step that loses less, if there is one.
     pub fn sentences(&self, facts: &Facts) -> String {
-        let when = if let Some(name) = Self::promoting(facts) {
+        let when = if facts.is_moving_from_v2() {
+            String::from(
+                "The leader lock is still in etcd's v2 store, so run `migrate-node` on the remaining nodes. Only if that is impossible",
+            )
+        } else if let Some(name) = Self::promoting(facts) {
             format!("{name} is being promoted, so wait. Only if that hangs")
         } else if facts.has_unattended_primary() && !facts.config.pause {
             // In pause the standbys do not check whether that server responds.
