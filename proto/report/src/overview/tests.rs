@@ -158,6 +158,24 @@ fn the_advice_to_resume_does_not_wait_for_the_lease_of_a_lost_leader() {
     assert!(!advises_resume("stopped"));
 }
 
+/// A primary without its agent continues in pause, and until that agent learns that the pause has ended.
+#[test]
+fn a_primary_that_may_still_work_gets_its_agent_back_before_it_is_replaced() {
+    let starts_agent = |pause: bool, state: &str, sends_wal: bool| {
+        let mut facts =
+            cluster(&json!({"members/a": {"state": state}, "config": {"pause": pause}}));
+        if sends_wal {
+            facts.heard.without_agent.insert("a".into());
+        }
+        let advice = WayOut::of(&facts).expect("no primary").sentences(&facts);
+        advice.starts_with("If the machine of a runs, start its agent")
+    };
+    assert!(starts_agent(true, live::SILENT, false));
+    assert!(starts_agent(false, live::SILENT, true));
+    assert!(!starts_agent(false, live::SILENT, false));
+    assert!(!starts_agent(true, "stopped", false));
+}
+
 /// The leader is then a Patroni whose lock the agents cannot see.
 #[test]
 fn nothing_advises_to_resume_a_cluster_that_moves_out_of_the_v2_store() {

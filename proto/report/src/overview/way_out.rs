@@ -40,8 +40,12 @@ pub enum WayOut {
     DeleteRecord,
 }
 
+fn is_silent(record: &MemberRecord) -> bool {
+    record.state.as_deref() == Some(SILENT)
+}
+
 fn works(record: &MemberRecord) -> bool {
-    record.state.as_deref() != Some(SILENT) && !record.trouble.is_some_and(Trouble::is_outage)
+    !is_silent(record) && !record.trouble.is_some_and(Trouble::is_outage)
 }
 
 impl WayOut {
@@ -173,7 +177,12 @@ impl WayOut {
         } else {
             String::from("To restore writes now")
         };
-        format!("{when}: {}.", self.text(facts))
+        let first = left_running(facts).map_or_else(String::new, |name| {
+            format!(
+                "If the machine of {name} runs, start its agent instead of what follows, because its PostgreSQL may still take writes. "
+            )
+        });
+        format!("{first}{when}: {}.", self.text(facts))
     }
 
     /// The advice, without a final full stop.
@@ -242,6 +251,17 @@ impl WayOut {
     }
 }
 
+/// The last leader, if its agent is down and nothing has had to stop its PostgreSQL.
+fn left_running(facts: &Facts) -> Option<&MemberName> {
+    let view = &facts.view;
+    let record = view.record.as_ref().map(|entry| &entry.record);
+    let held = record.filter(|record| record.state == RecordState::Held && tenure::is_native(view));
+    let name = facts.leader().or(held.map(|record| &record.owner))?;
+    let is_down = view.member(name).is_none_or(is_silent);
+    let may_run = facts.config.pause || facts.heard.without_agent.contains(name);
+    (is_down && may_run && !facts.is_moving_from_v2()).then_some(name)
+}
+
 /// Whether only the pause prevents the election of a standby that has every synchronous commit.
 fn is_complete_after_resume(facts: &Facts) -> bool {
     let mut resumed = facts.clone();
@@ -251,7 +271,6 @@ fn is_complete_after_resume(facts: &Facts) -> bool {
         _ => false,
     };
     // The lock of a lost leader remains until its lease ends.
-    let is_silent = |record: &MemberRecord| record.state.as_deref() == Some(SILENT);
     let is_lost = facts.leader().is_none() || facts.leader_record().is_some_and(is_silent);
     facts.config.pause && is_lost && is_complete
 }
