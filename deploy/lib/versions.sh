@@ -198,7 +198,7 @@ patroni_binaries() {
 
 # The released versions that upgrades are tried from, and back to.
 # shellcheck disable=SC2034 # for the scripts that source this file
-released_commits=(6a737b5 27c19b9 a743567 9e67598 0fb6b141)
+released_commits=(6a737b5 27c19b9 a743567 9e67598 0fb6b141 46bd2a10)
 
 # released_agent COMMIT: prints the directory of its programs. They are built once, from the repository's own history. All
 # versions share one build directory, so that common dependencies are compiled once.

@@ -3,6 +3,8 @@
 //!
 //! To record a release, run this test with `GARDEN_RECORD=.../garden-agent-COMMIT`, the directory of its programs.
 
+mod stored_data;
+
 use anyhow::{Context, Result, ensure};
 use chaos_tests::process::{self, Launch};
 use chaos_tests::template::SCOPE;
@@ -152,6 +154,7 @@ async fn record(cluster: &Cluster, programs: &Path) -> Result<()> {
     let commit = name.trim_start_matches("garden-agent-");
     let lines: Vec<String> = common.into_iter().collect();
     std::fs::create_dir_all(folder())?;
+    stored_data::record(cluster, commit).await?;
     let file = folder().join(format!("{commit}.txt"));
     Ok(std::fs::write(file, lines.join("\n") + "\n")?)
 }
