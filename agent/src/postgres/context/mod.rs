@@ -7,6 +7,7 @@ pub(crate) mod backoff;
 pub(crate) mod clashes;
 pub(crate) mod commit_proof;
 pub mod control_cache;
+mod disk_end;
 pub mod disk_proof;
 pub mod lost_records;
 pub(crate) mod monitor_connection;
@@ -18,6 +19,7 @@ use backoff::Backoff;
 use clashes::Clashes;
 use commit_proof::CommitProof;
 use control_cache::Known;
+use disk_end::DiskEnd;
 use disk_proof::DiskProof;
 use garden_config::AgentConfig;
 use lost_records::Lost;
@@ -117,6 +119,7 @@ pub struct PgContext {
     pub(super) control: Known,
     /// Whether `pg_wal` ends where the replay of a restarted standby has stalled.
     pub(super) disk_proof: DiskProof,
+    pub(super) disk_end: DiskEnd,
     /// Whether commits wait for the synchronous standbys.
     pub(super) commit_proof: CommitProof,
     /// Other servers' timelines that have the number of a local one.
@@ -197,6 +200,7 @@ impl PgContext {
             kept: MonitorConnection::default(),
             control: Known::default(),
             disk_proof: DiskProof::default(),
+            disk_end: DiskEnd::default(),
             commit_proof: CommitProof::default(),
             clashes: Clashes::default(),
             cache: Arc::default(),

@@ -263,7 +263,7 @@ async fn end_of_wal(shared: &Shared, client: &Client) -> Result<Lsn, String> {
         };
         let (received, replayed) = (lsn(text(0)?), lsn(text(1)?));
         let startup = text(2)?.and_then(|text| serde_json::from_str::<Startup>(&text).ok());
-        if !backlog.remains(&shared.ctx, received, replayed, startup) {
+        if let Some(received) = backlog.received(&shared.ctx, received, replayed, startup) {
             return received
                 .max(replayed)
                 .some()

@@ -10,10 +10,12 @@
 //! Without a WAL receiver, the end is detected in two ways. First, the startup process pauses there for
 //! `wal_retrieve_retry_interval` minus the time spent in `restore_command`. Second, because that pause may be zero, the
 //! agent reads `pg_wal` when replay stalls.
+//!
+//! With `recovery_min_apply_delay`, replay reaches the end only after that delay. The end is then read from `pg_wal`.
 
 use crate::postgres::context::PgContext;
 use crate::postgres::context::disk_proof::Life;
-use crate::postgres::pgdata::unreplayed;
+use crate::postgres::pgdata::{last_record, unreplayed};
 use proto::wal::Lsn;
 use serde::Deserialize;
 
@@ -21,7 +23,8 @@ use serde::Deserialize;
 /// pausing before a retry.
 pub(crate) const STARTUP: &str = "(SELECT pg_catalog.row_to_json(s)::text FROM (SELECT pid, \
     (EXTRACT(epoch FROM backend_start) * 1000000)::int8 AS started, \
-    COALESCE(wait_event IN ('RecoveryRetrieveRetryInterval', 'RecoveryWalStream'), false) AS waits \
+    COALESCE(wait_event IN ('RecoveryRetrieveRetryInterval', 'RecoveryWalStream'), false) AS waits, \
+    COALESCE(wait_event = 'RecoveryApplyDelay', false) AS delayed \
     FROM pg_catalog.pg_stat_activity WHERE backend_type = 'startup' LIMIT 1) s)";
 
 /// The result of [`STARTUP`].
@@ -30,6 +33,7 @@ pub(crate) struct Startup {
     pid: i32,
     started: Option<i64>,
     waits: bool,
+    delayed: bool,
 }
 
 impl Startup {
@@ -47,8 +51,25 @@ pub(crate) struct Backlog {
 }
 
 impl Backlog {
-    /// Whether the standby may have local WAL beyond `replayed`. Does not block.
-    pub(crate) fn remains(
+    /// The position up to which the standby has received WAL, or [`Lsn::NONE`] if that is `replayed`. `None` while it may
+    /// have more. Does not block.
+    pub(crate) fn received(
+        &mut self,
+        ctx: &PgContext,
+        received: Lsn,
+        replayed: Lsn,
+        startup: Option<Startup>,
+    ) -> Option<Lsn> {
+        if !self.remains(ctx, received, replayed, startup) {
+            return Some(received);
+        }
+        let (startup, owned) = (startup?, ctx.clone());
+        let read = async move { Ok(last_record::read(&owned, None).await?.map(|last| last.end)) };
+        ctx.disk_end.of(startup.life(), startup.delayed, read)
+    }
+
+    /// Whether the standby may have local WAL beyond `replayed`.
+    fn remains(
         &mut self,
         ctx: &PgContext,
         received: Lsn,
@@ -109,6 +130,7 @@ mod tests {
             pid,
             started,
             waits,
+            delayed: false,
         })
     }
 

@@ -401,10 +401,11 @@ impl ProbeState {
         if (self.last.as_ref()).is_none_or(|last| last.postmaster_start_time != *started) {
             self.pending.forget();
         }
-        sample.lower_bound = sample.in_recovery
-            && self
-                .backlog
-                .remains(ctx, sample.receive_lsn, sample.replay_lsn, details.startup);
+        if sample.in_recovery {
+            let (received, replayed) = (sample.receive_lsn, sample.replay_lsn);
+            let end = (self.backlog).received(ctx, received, replayed, details.startup);
+            (sample.lower_bound, sample.receive_lsn) = (end.is_none(), end.unwrap_or(received));
+        }
         self.settle_timeline(ctx, session, &mut sample).await?;
         self.confirm_sync_names(ctx, &mut sample).await?;
         self.prove_commit_wait(ctx, session, postmaster, &mut sample)
