@@ -5,6 +5,7 @@ use super::mutation::Mutation;
 use proto::config::Settings;
 use proto::core::decision::Action;
 use proto::core::judge::{cut_offs, tenure};
+use proto::core::seen::Sql;
 use proto::core::{Decision, Memory, Observation, decide};
 
 pub fn decide_with(
@@ -27,6 +28,7 @@ pub fn decide_with(
             s.cluster.failsafe_mode.get_or_insert(true);
             decide(o, m, &s)
         }
+        Mutation::VotersStayConnected => decide(&without_streams(o, m, s), m, s),
         Mutation::RestoreUnnoticed => {
             let etcd = Default::default();
             decide(
@@ -76,6 +78,20 @@ fn without_second_guards(o: &Observation, s: &Settings) -> Observation {
         .and_then(|view| view.fences.get_mut(&s.me));
     if let Some(key) = key.filter(|_| o.postgres.cut_off_epoch.is_none()) {
         key.cut_off.epoch = proto::ids::Epoch(0);
+    }
+    o
+}
+
+/// Hides that the other standbys have an upstream, and our own if this agent has not seen the last leader.
+fn without_streams(o: &Observation, m: &Memory, s: &Settings) -> Observation {
+    let mut o = o.clone();
+    for status in o.peers.values_mut().filter_map(|a| a.status.as_mut()) {
+        (status.attached, status.streaming) = (false, false);
+    }
+    let is_free = tenure::lock(&o, m, s) == tenure::Lock::Free;
+    if let (Sql::Sample(sample), None, true) = (&mut o.postgres.sql, &m.last_locked, is_free) {
+        sample.receiver = None;
+        o.postgres.conf.get_or_insert_default().generation = s.conf_generation;
     }
     o
 }

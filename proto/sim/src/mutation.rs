@@ -53,6 +53,7 @@ mutations! {
     HandPromotionTrusted = "a standby that somebody promoted takes itself for the last primary",
     ConnectedUncompared = "a standby connects to a leader before its WAL was compared",
     LowerBoundTrusted = "the position of a server that still replays counts as its end",
+    VotersStayConnected = "a released lock proves that its owner is down, so a standby that streams stands and votes",
     QuorumOneShort = "one cut-off less is asked for",
     LsnOrderOnly = "positions compare without their timeline, whoever is listed votes",
     TimelineGuessed = "a timeline that cannot be measured is taken from the control file",
@@ -105,6 +106,7 @@ impl Mutation {
             return plan;
         }
         let random = match self {
+            Self::VotersStayConnected => Some(Plan::of_seed(seed).with_unattended_primary(1)),
             Self::TimelineGuessed => Some(Plan::of_seed(seed).with_failed_measurements(1)),
             Self::TriedBackupTrusted => Some(Plan::of_seed(seed).with_tried_backup(1)),
             _ => None,

@@ -202,6 +202,16 @@ impl Fixture {
         self
     }
 
+    /// The standby has left its upstream, as a voter does before an election.
+    pub fn disconnected(self) -> Self {
+        self.with(|scene| {
+            scene.o.postgres.conf.get_or_insert_default().upstream = Upstream::None;
+            if let Sql::Sample(sample) = &mut scene.o.postgres.sql {
+                sample.receiver = None;
+            }
+        })
+    }
+
     /// A second later, in which all tasks of this decision have succeeded at once.
     pub fn after_tasks(mut self) -> Self {
         let (decision, memory) = self.decide();

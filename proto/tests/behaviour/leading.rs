@@ -392,6 +392,7 @@ fn a_peer_that_replays_its_own_wal_is_waited_for_but_not_for_ever() {
         scene("node3", dynamic, json!({}))
             .key("leader", None)
             .key("sync", Some(sync))
+            .disconnected()
             .with(|scene| {
                 scene.remember("free_since", Some(MonoTime(NOW.0 - free * 1_000_000_000)));
                 let status = PeerStatus {

@@ -411,8 +411,8 @@ fn the_takeover_wait_restarts_at_the_end_of_a_pause() {
     assert_eq!(rule(json!({}), None), "race-ask");
     assert_eq!(rule(json!({}), Some(2_000)), "following");
     assert_eq!(rule(json!({}), Some(9_000)), "race-ask");
-    // During a pause the lock counts as free, so that an operator can name a candidate.
-    assert_eq!(rule(paused(), Some(0)), "paused-free");
+    // During a pause the lock counts as free, so that an operator can name a candidate. This standby still streams.
+    assert_eq!(rule(paused(), Some(0)), "race-unattended");
 }
 
 /// etcd has a different system identifier.
@@ -519,6 +519,7 @@ fn the_candidate_of_a_switchover_in_pause_is_compared_too() {
             "sync",
             Some(r#"{"leader":"node1","sync_standby":"node2,node3","quorum":1}"#),
         )
+        .disconnected()
         .with(|scene| {
             scene.remember("free_since", Some(NOW - Duration::from_millis(20)));
             let status = PeerStatus {

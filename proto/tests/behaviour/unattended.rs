@@ -206,3 +206,72 @@ fn a_primary_that_does_not_answer_is_stopped_when_another_member_leads() {
         [false; 3]
     );
 }
+
+/// node2 has the most WAL, and needs the vote of node3. The lock has been free for `seconds`.
+fn election(state: &str, seconds: u64, voter: PeerStatus) -> Fixture {
+    let record = json!({"v": 1, "epoch": 1, "owner": "node1", "session": "other", "seq": 7, "state": state,
+        "l_ms": 2500, "w_ms": 2900, "members": ["node1", "node2", "node3"]});
+    let sync = r#"{"leader": "node1", "sync_standby": "node2,node3", "quorum": 1}"#;
+    let free = scene("node2", json!({"synchronous_mode": "quorum"}), json!({}))
+        .key("record", Some(&record.to_string()))
+        .key("leader", None)
+        .key("sync", Some(sync));
+    free.disconnected().with(|scene| {
+        let (modified, since) = (Revision(5), NOW - Duration::from_secs(600));
+        scene.o.dcs.record_seen = Some(RecordSeen { modified, since });
+        scene.remember("free_of", Some(modified));
+        scene.remember("free_since", Some(NOW - Duration::from_secs(seconds)));
+        let voter = PeerStatus {
+            timeline: Some(Timeline(1)),
+            position: Lsn(50),
+            ..voter
+        };
+        for (name, status) in [("node1", None), ("node3", Some(voter))] {
+            let answer = PeerAnswer {
+                asked_at: NOW,
+                status,
+                ..PeerAnswer::default()
+            };
+            scene.o.peers.insert(name.into(), answer);
+        }
+    })
+}
+
+#[test]
+fn a_vote_counts_only_if_the_voter_can_confirm_no_commit_of_the_old_primary() {
+    for (state, in_pause, seconds, attached, streaming, rule) in [
+        ("released", true, 1, false, false, "race-claim"),
+        ("released", true, 60, true, false, "race-await-voter"),
+        ("held", true, 60, true, false, "race-await-voter"),
+        ("held", false, 1, true, false, "race-await-voter"),
+        ("held", false, 60, true, true, "race-await-voter"),
+        // The guardian or the agent has stopped the old primary, and the voter may lack etcd.
+        ("held", false, 60, true, false, "race-claim"),
+        ("released", false, 60, true, false, "race-claim"),
+    ] {
+        let voter = PeerStatus {
+            attached,
+            streaming,
+            ..PeerStatus::default()
+        };
+        let mut key: Value = serde_json::from_str(&member("node1", "primary").1).expect("JSON");
+        key["pause"] = in_pause.into();
+        let scene = election(state, seconds, voter).key("members/node1", Some(&key.to_string()));
+        assert_eq!(
+            scene.job().0,
+            rule,
+            "{state} {in_pause} {seconds} {streaming}"
+        );
+    }
+}
+
+#[test]
+fn a_voter_disconnects_even_if_its_agent_does_not_know_the_upstream() {
+    let restarted =
+        election("released", 1, PeerStatus::default()).with(|scene| scene.o.postgres.conf = None);
+    let follow = Upstream::None;
+    assert_eq!(
+        restarted.job(),
+        ("race-disconnect".into(), Some(Job::Follow { follow }))
+    );
+}

@@ -2,6 +2,7 @@
 
 pub mod handover;
 pub mod member_actions;
+mod old_primary;
 pub mod pause;
 pub mod reinit_wait;
 pub mod remove;

@@ -1,5 +1,6 @@
 //! `pause` and `resume`, `demote-cluster` and `promote-cluster`: an agent is asked to change the dynamic configuration.
 
+use super::old_primary::{possible_primary, release_lock};
 use crate::access::cluster::Cluster;
 use crate::access::session::Session;
 use crate::args::Resume;
@@ -58,6 +59,9 @@ async fn set(session: &Session, args: Pause, wanted: bool, through_primary: bool
                 tracing::warn!("Member {name} is not accessible");
             }
             Ok(answer) if answer.status.as_u16() == 200 => {
+                if !wanted && primary.is_none() {
+                    release_lock(&cluster).await?;
+                }
                 let unaware = if args.wait {
                     wait(&cluster, wanted, verb).await?
                 } else {
@@ -82,26 +86,6 @@ async fn set(session: &Session, args: Pause, wanted: bool, through_primary: bool
     unreachable(primary)
 }
 
-/// The holder of `/record`, unless its machine refuses connections to PostgreSQL. In pause its primary has no deadline,
-/// and only its own agent can set one again.
-async fn possible_primary(cluster: &Cluster) -> Option<&MemberName> {
-    let record = &cluster.view.record.as_ref()?.record;
-    if record.state != proto::dcs::RecordState::Held || cluster.config.standby_cluster.is_some() {
-        return None;
-    }
-    let url = cluster
-        .view
-        .member(&record.owner)
-        .and_then(|member| member.conn_url.as_deref());
-    let Some(address) = url.and_then(|url| url.split('/').nth(2)) else {
-        return Some(&record.owner);
-    };
-    match tokio::time::timeout(POLL, tokio::net::TcpStream::connect(address)).await {
-        Ok(Err(err)) if err.kind() == std::io::ErrorKind::ConnectionRefused => None,
-        _ => Some(&record.owner),
-    }
-}
-
 fn nothing_to_do(paused: bool) -> CtlResult<()> {
     let (how, other) = if paused {
         ("already", "resume")
@@ -124,8 +108,7 @@ fn unreachable(primary: Option<&MemberName>) -> CtlResult<()> {
     };
     says(
         format!(
-            "{leader} has not released the leader lock, and its agent is down or cannot reach etcd. Another member would \
-             take over while its PostgreSQL may still take writes"
+            "PostgreSQL of {leader} may still take writes, and its agent is down or cannot reach etcd"
         ),
         format!(
             "repair the agent of {leader}. Or make sure that its PostgreSQL is down and stays down, and add --old-primary-is-down"

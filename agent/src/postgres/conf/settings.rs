@@ -36,7 +36,9 @@ pub fn conf_role(state: &ConfState) -> ConfRole {
     match (state.as_primary, &state.upstream) {
         (true, _) => ConfRole::Primary,
         (false, Upstream::Remote { .. }) => ConfRole::StandbyLeader,
-        (false, Upstream::None | Upstream::Member { .. }) => ConfRole::Replica,
+        (false, Upstream::None | Upstream::Member { .. } | Upstream::Voter { .. }) => {
+            ConfRole::Replica
+        }
     }
 }
 
@@ -337,7 +339,7 @@ fn primary_slot_name(
     upstream: &Upstream,
 ) -> Option<String> {
     match upstream {
-        Upstream::None => None,
+        Upstream::None | Upstream::Voter { .. } => None,
         Upstream::Member { .. } => cluster
             .use_slots
             .then(|| MemberName::new(config.name.as_str()).slot_name()),

@@ -54,7 +54,7 @@ fn forbids_streaming(ctx: &PgContext, upstream: &Upstream) -> bool {
 /// although `standby_cluster` is already removed.
 fn remote_behind(ctx: &PgContext, upstream: &Upstream) -> Option<Upstream> {
     let remote = match upstream {
-        Upstream::None => return None,
+        Upstream::None | Upstream::Voter { .. } => return None,
         Upstream::Remote { .. } => first_record::server(upstream),
         Upstream::Member { .. } => {
             let remote = ctx.cluster().standby_cluster.clone()?;

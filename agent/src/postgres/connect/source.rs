@@ -72,7 +72,7 @@ async fn slot(ctx: &PgContext, source: &Upstream) -> Result<Option<Diagnosis>, C
     let slot = match source {
         Upstream::Member { .. } => Some(MemberName::new(ctx.config().name.as_str()).slot_name()),
         Upstream::Remote { slot, .. } => slot.clone(),
-        Upstream::None => None,
+        Upstream::None | Upstream::Voter { .. } => None,
     };
     let Some(slot) = slot.filter(|_| ctx.cluster().use_slots) else {
         return Ok(None);

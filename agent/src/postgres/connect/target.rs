@@ -82,8 +82,10 @@ pub(crate) fn remote(upstream: &Upstream) -> Result<Vec<(String, u16)>, ConnectE
         Upstream::None => Err(ConnectError::NoAddress(String::from(
             "no upstream server is set",
         ))),
-        Upstream::Member { name, conn_url } => parse_url(conn_url)
-            .ok_or_else(|| ConnectError::NoAddress(format!("conn_url of {name}: {conn_url:?}"))),
+        Upstream::Member { name, conn_url } | Upstream::Voter { name, conn_url } => {
+            parse_url(conn_url)
+                .ok_or_else(|| ConnectError::NoAddress(format!("conn_url of {name}: {conn_url:?}")))
+        }
         Upstream::Remote { host, port, .. } => {
             let hosts = host.as_deref().unwrap_or_default();
             let found = host_list(hosts, port.as_deref().unwrap_or_default());

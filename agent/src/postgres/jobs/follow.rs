@@ -38,7 +38,9 @@ pub(crate) async fn run(job: &JobCx, follow: &Upstream) -> Result<JobEnd, JobErr
         job.shared.tell_reload(true, follow);
     }
     match &state.upstream {
-        Upstream::Member { name, .. } => tracing::info!("this standby follows {name}"),
+        Upstream::Member { name, .. } | Upstream::Voter { name, .. } => {
+            tracing::info!("this standby follows {name}")
+        }
         Upstream::Remote { .. } => tracing::info!("this standby follows the remote primary"),
         Upstream::None => tracing::info!("this standby has no upstream server for now"),
     }

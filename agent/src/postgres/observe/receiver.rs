@@ -35,9 +35,13 @@ pub(crate) async fn end(shared: &Shared, client: &Client, pid: i32) -> Result<()
     Which::Any.end(shared, client, pid).await
 }
 
-/// Terminates a WAL receiver that has been connecting for at least `limit`. PostgreSQL starts a new one.
+/// Terminates a WAL receiver that has been connecting for at least `limit`; PostgreSQL starts a new one. With a limit of
+/// zero, a standby without an upstream also loses a receiver that still streams.
 pub(crate) async fn end_if_hanging(shared: &Shared, limit: Duration) -> Result<(), String> {
-    let which = Which::Hanging(limit);
+    let which = match limit.is_zero() && !shared.upstream().streams() {
+        true => Which::Any,
+        false => Which::Hanging(limit),
+    };
     let client = match (
         connect::superuser_even_if_full(&shared.ctx).await,
         shared.process_set(),

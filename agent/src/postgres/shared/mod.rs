@@ -227,7 +227,7 @@ impl Shared {
         let role = match (standby, upstream) {
             (false, _) => "primary",
             (true, Upstream::Remote { .. }) => "standby_leader",
-            (true, Upstream::None | Upstream::Member { .. }) => "replica",
+            (true, Upstream::None | Upstream::Member { .. } | Upstream::Voter { .. }) => "replica",
         };
         self.callbacks.call("on_reload", role);
     }

@@ -20,9 +20,11 @@ mod requests;
 mod shutdowns;
 mod silent_leaders;
 pub mod steps;
+mod stranded;
 mod survivors;
 mod takeovers;
 mod tested_backups;
+mod unattended;
 
 use serde_json::{Value, json};
 

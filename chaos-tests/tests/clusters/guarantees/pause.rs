@@ -24,7 +24,7 @@ fn a_switchover_without_the_agent_of_a_voter_leaves_a_leader() {
 
 #[test]
 fn a_primary_that_vanished_in_pause_is_replaced_before_wal_receiver_timeout() {
-    let dynamic = json!({ "postgresql": { "parameters": { "wal_receiver_timeout": "10min" } } });
+    let dynamic = json!({ "synchronous_mode": "quorum", "postgresql": { "parameters": { "wal_receiver_timeout": "10min" } } });
     scene(2, dynamic, async |scene| {
         scene.cluster.ctl_ok(&["pause", "--wait"]).await?;
         scene.cut_off(0)?;

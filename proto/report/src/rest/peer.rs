@@ -14,6 +14,7 @@ const POSITION_AGE: &str = "garden-position-age-ms";
 const EPOCH: &str = "garden-epoch";
 const ETCD_OUTDATED: &str = "garden-etcd-outdated";
 const ETCD_REACHED: &str = "garden-etcd-reached";
+const ATTACHED: &str = "garden-attached";
 const BY_HAND: &str = "garden-promoted-by-hand";
 /// In milliseconds. It shows that the lease is valid without a renewal in etcd.
 const LEASE_LEFT: &str = "garden-lease-ms";
@@ -29,6 +30,7 @@ pub fn headers(status: &PeerStatus) -> impl Iterator<Item = (&'static str, u64)>
         (EPOCH, Some(status.epoch.0)),
         (ETCD_OUTDATED, status.etcd_outdated.then_some(1)),
         (ETCD_REACHED, status.reaches_etcd.then_some(1)),
+        (ATTACHED, status.attached.then_some(1)),
         (BY_HAND, status.by_hand.then_some(1)),
         (
             LEASE_LEFT,
@@ -58,6 +60,7 @@ pub fn parse(doc: &Map<String, Value>, header: impl Fn(&str) -> Option<u64>) -> 
         epoch: header(EPOCH).map(Epoch).unwrap_or_default(),
         etcd_outdated: header(ETCD_OUTDATED).is_some(),
         reaches_etcd: header(ETCD_REACHED).is_some(),
+        attached: header(ATTACHED).is_some(),
         by_hand: header(BY_HAND).is_some(),
         lease_left: header(LEASE_LEFT).map(Duration::from_millis),
         ..PeerStatus::default()

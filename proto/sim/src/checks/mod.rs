@@ -46,6 +46,8 @@ pub struct Checks {
     pub by_hand: BTreeMap<usize, T>,
     /// Primaries whose agents were stopped during a pause. Nothing stops these primaries when the pause ends.
     pub left_alone: BTreeSet<usize>,
+    /// Members whose agents stay stopped, while an operator runs their primaries.
+    pub started_alone: BTreeSet<usize>,
     /// Primaries whose etcd lease was revoked while it was their leader lock. They may overlap with the next primary
     /// until they have stopped (S1 holds only with the lease record).
     pub lease_gone: BTreeSet<usize>,
@@ -403,7 +405,11 @@ impl World {
         self.checks.longest_pause = self.checks.longest_pause.max(pause);
         // Synchronous mode is in effect if both the primary and etcd have it enabled.
         let strict = self.config.is_synchronous() && self.sync_key().is_active();
-        let excused = self.excused(n) || self.overstays(n) || self.may_be_confirmed_falsely(n);
+        // The voters of an election disconnect from a primary without an agent, so its commits are protected.
+        let is_alone = self.checks.left_alone.contains(&n)
+            && !self.checks.hand_made.contains(&self.commits[commit].branch);
+        let excused =
+            (self.excused(n) && !is_alone) || self.overstays(n) || self.may_be_confirmed_falsely(n);
         if !strict || self.checks.forgotten || excused || self.is_stranger(n) {
             return;
         }

@@ -86,7 +86,18 @@ impl World {
         // A member whose watchdog has failed is no candidate, but it votes.
         let counts = |kind| is_clear_cut(kind) || kind == Kind::WatchdogFails;
         let mut lasting = self.hits.keys().map(|index| self.faults[*index].kind);
-        !self.config.pause && !self.a_primary_outlasts_the_pause() && lasting.all(counts)
+        !self.config.pause
+            && !self.a_primary_outlasts_the_pause()
+            && !self.asynchronous_leader_was_lost_in_pause()
+            && lasting.all(counts)
+    }
+
+    /// S2x: the standbys cannot tell such a leader from one that is isolated, and still acknowledges commits.
+    fn asynchronous_leader_was_lost_in_pause(&self) -> bool {
+        let holder = self.record().filter(|r| r.state == RecordState::Held);
+        let holder = holder.and_then(|record| crate::shell::index_of(&record.owner));
+        let waits = self.config.is_synchronous() && !self.sync_key().standbys.is_empty();
+        !waits && holder.is_some_and(|n| self.checks.pause_end_unread.contains_key(&n))
     }
 
     /// Whether the end of a fault is postponed, because commits are overdue.
@@ -185,7 +196,13 @@ impl World {
         let ahead = |m: usize| {
             let answers = self.answers_rest(m) && self.net.both(Plane::Agent, n, m);
             let more = place(m) > place(n) || self.nodes[m].disk.flush > self.nodes[n].disk.flush;
-            answers && more && self.nodes[m].pg.in_recovery
+            // The WAL of a voter that cannot lead is fetched from there.
+            let lends = self.nodes[m].tags.nofailover()
+                && fit.contains(&m)
+                && self.config.synchronous_mode == proto::config::SyncMode::Quorum
+                && self.sync_key().lists(&self.names[m])
+                && self.nodes[m].disk.branch == self.nodes[n].disk.branch;
+            answers && more && self.nodes[m].pg.in_recovery && !lends
         };
         let sync = self.sync_key();
         let votes = |m: &&usize| sync.lists(&self.names[**m]);

@@ -44,6 +44,7 @@ impl World {
             Kind::OlderDisk => self.revert_machine(n),
             Kind::OlderData => self.revert_data_directory(n),
             Kind::StartedByHand if begins => self.start_by_hand(n),
+            Kind::StartedAlone => self.start_without_agent(n, fault.dice, begins),
             Kind::ClusterPromoted if begins => self.promote_cluster(),
             Kind::Cloned => self.clone_machine(n, begins),
             Kind::EtcdRestored if begins => self.snapshot = Some(self.store.clone()),

@@ -4,6 +4,7 @@ mod changes;
 mod effects;
 mod gray;
 mod older_disks;
+mod unattended;
 
 use super::clock::{MS, SEC, T};
 use super::world::{Ev, World};
@@ -100,6 +101,7 @@ kinds! {
     OlderDisk = "a machine boots from a snapshot of its disk",
     OlderData = "a data directory is reverted under its agent",
     StartedByHand = "a stopped primary is started by hand in pause",
+    StartedAlone = "a stopped primary is started in pause, without its agent",
     WalUnreadable = "the agent cannot read pg_wal",
     ControlUnreadable = "the agent cannot read the control file",
     Unguarded = "the guardian refuses a running server",

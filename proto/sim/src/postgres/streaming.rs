@@ -43,7 +43,9 @@ const RETRIEVE_RETRY: T = 5_000 * MS;
 impl World {
     pub fn upstream_node(upstream: &Upstream) -> Option<usize> {
         match upstream {
-            Upstream::Member { name, .. } => name.as_str().get(1..)?.parse().ok(),
+            Upstream::Member { name, .. } | Upstream::Voter { name, .. } => {
+                name.as_str().get(1..)?.parse().ok()
+            }
             Upstream::Remote { host, .. } => host.as_ref()?.get(1..)?.parse().ok(),
             Upstream::None => None,
         }

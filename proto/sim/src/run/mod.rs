@@ -7,6 +7,7 @@ mod plan;
 pub mod presets;
 mod shape;
 mod stranded;
+mod unattended;
 
 pub use conditions::Conditions;
 pub use plan::Plan;

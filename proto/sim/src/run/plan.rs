@@ -303,6 +303,8 @@ fn fits(kind: Kind, shape: &Shape) -> bool {
     match kind {
         // These are added to a finished plan: see `with_older_disks`.
         Kind::OlderDisk | Kind::OlderData | Kind::StartedByHand | Kind::TriedBackup => false,
+        // See `with_unattended_primary`.
+        Kind::StartedAlone => false,
         // See `with_failed_measurements`.
         Kind::WalUnreadable | Kind::ControlUnreadable | Kind::Unguarded => false,
         Kind::RemoteLost | Kind::ClusterPromoted => shape.is_standby_cluster(),

@@ -105,6 +105,14 @@ impl World {
         for n in (0..self.nodes.len()).filter(|n| self.answers_rest(*n)) {
             let (name, status) = (&self.names[n], self.status_of(n));
             facts.heard.note(name, &status);
+            let rule = self.nodes[n].agent.as_ref().map(|agent| &agent.m.last_rule);
+            if let Some(rule) = rule.filter(|rule| *rule == "race-unattended") {
+                let report = MemberReport {
+                    rule: Some(rule.to_string()),
+                    ..MemberReport::default()
+                };
+                facts.reports.insert(name.clone(), Ok(report));
+            }
             // `gardenctl` asks the agents, so it has later facts than the key of a member that has lost etcd.
             let entry = facts.view.members.get_mut(name);
             if let Some(entry) = entry.filter(|_| !status.reaches_etcd && !status.agent_only) {

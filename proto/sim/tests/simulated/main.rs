@@ -16,6 +16,7 @@ mod settings;
 mod shutdowns;
 mod slow_host;
 mod unlisted;
+mod voters;
 
 /// A run allocates a few hundred thousand small pieces and frees them on the same thread.
 #[global_allocator]

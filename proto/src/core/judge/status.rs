@@ -2,7 +2,7 @@
 
 use super::lag;
 use crate::config::Settings;
-use crate::core::seen::{LocalPostgres, Observation, PeerStatus, Sql, SqlSample};
+use crate::core::seen::{Job, LocalPostgres, Observation, PeerStatus, Sql, SqlSample, Upstream};
 use crate::dcs::PgState;
 use crate::time::MonoTime;
 
@@ -32,6 +32,24 @@ pub fn abilities(
     }
 }
 
+/// Whether a standby may confirm a commit of a primary: it has a member as its upstream, or is not known to have left it.
+pub fn is_attached(seen: &Observation) -> bool {
+    let postgres = &seen.postgres;
+    let has_receiver = match &postgres.sql {
+        Sql::Sample(sample) => sample.receiver.is_some() || sample.connecting.is_some(),
+        _ => true,
+    };
+    // A start may last for as long as the standby accepts no connection.
+    let is_outdated = (seen.job.as_ref())
+        .is_some_and(|running| matches!(running.job, Job::Follow { .. }))
+        || (seen.finished.as_ref()).is_some_and(|job| postgres.sql_at < job.at);
+    match postgres.conf.as_ref().map(|conf| &conf.upstream) {
+        None | Some(Upstream::Member { .. }) => true,
+        Some(Upstream::None) => has_receiver || is_outdated,
+        Some(Upstream::Voter { .. } | Upstream::Remote { .. }) => false,
+    }
+}
+
 /// The part of the status that describes the server.
 pub fn of_server(
     seen: &Observation,
@@ -49,6 +67,7 @@ pub fn of_server(
         lower_bound: standby.is_some_and(|sample| sample.lower_bound),
         timeline: sample.and_then(|sample| sample.timeline),
         streaming: receiver.is_some_and(|receiver| receiver.status == "streaming"),
+        attached: standby.is_some() && is_attached(seen),
         agent_only: sample.is_none(),
         starting: sample.is_none() && state == PgState::Starting,
         ..abilities(seen, settings, sample, forked)

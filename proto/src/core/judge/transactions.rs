@@ -203,15 +203,33 @@ pub fn leader_beside_record(seen: Option<&str>, owner: &MemberName) -> Option<Co
 /// end of WAL after a clean shutdown. If this transaction reaches etcd late, it cannot release a
 /// lock that we have taken again, and never deletes another member's `/leader`.
 pub fn release(view: &ClusterView, s: &Settings, shutdown: Option<(Timeline, Lsn)>) -> Txn {
+    let mut txn = release_of(view, &s.me, shutdown);
+    if let Some((_, lsn)) = shutdown {
+        let status = StatusRecord {
+            optime: Some(lsn),
+            replicated: super::lag::replicated_before(view, &s.cluster, lsn),
+            ..view.status.clone()
+        };
+        txn.then.push(Op::put(Key::Status, status.to_value()));
+    }
+    txn
+}
+
+/// Releases the lock of `owner`. Apart from that member, only an operator who knows that its primary is down may do so.
+pub fn release_of(
+    view: &ClusterView,
+    owner: &MemberName,
+    shutdown: Option<(Timeline, Lsn)>,
+) -> Txn {
     let (mut when, mut then) = (Vec::new(), Vec::new());
-    if view.leader_name().is_none_or(|name| *name == s.me) {
+    if view.leader_name().is_none_or(|name| name == owner) {
         when.push(leader_as_seen(view));
         then.push(Op::Delete(Key::Leader));
     }
     if let Some(entry) = view
         .record
         .as_ref()
-        .filter(|e| e.record.state == RecordState::Held && e.record.owner == s.me)
+        .filter(|e| e.record.state == RecordState::Held && e.record.owner == *owner)
     {
         when.push(Compare::Unchanged(Key::Record, entry.modified));
         let record = LeaseRecord {
@@ -221,14 +239,6 @@ pub fn release(view: &ClusterView, s: &Settings, shutdown: Option<(Timeline, Lsn
             ..entry.record.clone()
         };
         then.push(Op::put(Key::Record, record.to_value()));
-    }
-    if let Some((_, lsn)) = shutdown {
-        let status = StatusRecord {
-            optime: Some(lsn),
-            replicated: super::lag::replicated_before(view, &s.cluster, lsn),
-            ..view.status.clone()
-        };
-        then.push(Op::put(Key::Status, status.to_value()));
     }
     Txn::when(when, then)
 }

@@ -112,7 +112,15 @@ pub const ABOUT_RULES: &[(&str, &str)] = &[
     ),
     (
         "race-unattended",
-        "Start the agent of that member. If that is impossible, stop its PostgreSQL",
+        "Start the agent of that member. If that is impossible, make sure that its PostgreSQL is down. If no member takes over then, run `gardenctl failover {scope} --old-primary-is-down`",
+    ),
+    (
+        "race-await-voter",
+        "If this lasts, `gardenctl explain` shows why that standby stays connected",
+    ),
+    (
+        "race-fetch-wal",
+        "If this lasts, check PostgreSQL's log on this member: the other standby may no longer have the WAL. If that standby has recovery_min_apply_delay, remove the delay",
     ),
     (
         "handover-refused",
@@ -189,7 +197,7 @@ mod tests {
         "arm-first", "promote", "prepare-promotion", "promotion-pending", "releasing",
         "handover-prepare", "handover-stop", "handover-wait", "handover-kill", "lost-lock", "no-lock", "unguarded",
         "restart", "race-ask", "race-claim", "race-candidate", "race-leave",
-        "race-backoff", "following", "change-upstream", "restart-timeline", "copy-slots", "check-lineage",
+        "race-backoff", "race-disconnect", "following", "change-upstream", "restart-timeline", "copy-slots", "check-lineage",
         "rewind", "wait-checkpoint", "copy-anew", "reinitialize", "standby-leading",
         "shutdown-prepare", "shutdown-stop", "shutdown-release", "shutdown-leave-sync", "shutdown-done", "suspect",
         "wait-promises", "fenced-claim", "leave-to-promised", "withdraw", "race-not-allowed", "race-not-best",

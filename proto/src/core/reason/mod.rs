@@ -261,7 +261,13 @@ reasons! {
     LeaveToCandidate { candidate: MemberName } = "race-leave", "leaving the leader lock to {candidate}, the candidate of the switchover or failover";
     /// `primary_race_backoff` is set, and WAL still arrives from the old primary.
     RaceBackoff = "race-backoff", "wal position moved since last heart beat loop: the old primary may be alive, waiting";
-    /// The agent of the last leader exited during a pause, and its PostgreSQL seems to run. A promotion could create a second primary.
+    /// There is no leader. A synchronous standby disconnects from the last one before it votes, so that the old primary can acknowledge no further commit.
+    VoterDisconnects = "race-disconnect", "disconnecting from the last leader before the election";
+    /// There is no leader, and this member needs the vote of a standby that has not disconnected from the last one.
+    AwaitVoter { peer: MemberName } = "race-await-voter", "waiting until {peer} has disconnected from the last leader";
+    /// There is no leader, and the last commits are only on a standby that cannot be promoted. This member streams them from there.
+    FetchWal { peer: MemberName } = "race-fetch-wal", "fetching the last commits from {peer}, which cannot be promoted";
+    /// The last leader's PostgreSQL seems to run without its agent, or that agent has missed the end of a pause. A promotion could create a second primary.
     Unattended { leader: MemberName } = "race-unattended",
         "no failover, because PostgreSQL of {leader} may still run as the primary, without its agent";
     /// The cluster is paused and has no leader. `gardenctl explain` names the command that restores writes.

@@ -20,6 +20,13 @@ pub enum Upstream {
         /// The member's `conn_url`.
         conn_url: String,
     },
+    /// A standby that has the last commits during an election, but cannot lead. It may have no slot for this member.
+    Voter {
+        /// The member's name.
+        name: MemberName,
+        /// The member's `conn_url`.
+        conn_url: String,
+    },
     /// The remote primary of a standby cluster.
     Remote {
         /// One or several hosts.
@@ -50,7 +57,7 @@ impl Upstream {
                 port: None,
                 ..
             } => false,
-            Self::Member { .. } | Self::Remote { .. } => true,
+            Self::Member { .. } | Self::Voter { .. } | Self::Remote { .. } => true,
         }
     }
 }
@@ -211,7 +218,9 @@ impl Job {
     /// The name that REST shows before `already in progress`.
     pub fn label(&self) -> String {
         let named = |verb: &str, from: &Upstream| match from {
-            Upstream::Member { name, .. } => format!("{verb} '{name}'"),
+            Upstream::Member { name, .. } | Upstream::Voter { name, .. } => {
+                format!("{verb} '{name}'")
+            }
             Upstream::Remote { .. } => format!("{verb} remote member"),
             Upstream::None => verb.to_owned(),
         };
@@ -247,7 +256,7 @@ impl Job {
             Self::CopySlots { .. } => "copy_logical_slots".into(),
             Self::Rewind { source } => match source {
                 Upstream::Member { name, .. } => format!("running pg_rewind from {name}"),
-                Upstream::Remote { .. } | Upstream::None => "running pg_rewind".into(),
+                _ => "running pg_rewind".into(),
             },
             Self::SetAside { .. } => "setting a bootstrap aside".into(),
         }

@@ -78,6 +78,9 @@ pub struct PeerStatus {
     pub forked: bool,
     /// The peer receives WAL from its primary right now.
     pub streaming: bool,
+    /// The peer could still confirm a commit of a primary, so its position is not final. Patroni does not report this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub attached: bool,
     /// The remaining time of the peer's lease. Only a garden-agent leader reports it.
     #[serde(default)]
     pub lease_left: Option<Duration>,

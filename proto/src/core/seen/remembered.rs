@@ -37,6 +37,9 @@ pub struct Remembered {
     /// The last checkpoint, if the data was found stopped as a primary that has not led, and has not streamed since.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stopped_at: Option<Lsn>,
+    /// The epoch of the leader, if its member key has shown a pause when it was last seen.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub paused_leadership: Option<Epoch>,
 }
 
 impl Remembered {

@@ -225,7 +225,7 @@ async fn ask(job: &JobCx, leader: &Upstream) -> Result<Lineage, JobError> {
         known => known.clone(),
     };
     let name = match &leader {
-        Upstream::Member { name, .. } => name.clone(),
+        Upstream::Member { name, .. } | Upstream::Voter { name, .. } => name.clone(),
         Upstream::Remote { .. } => MemberName::from("remote"),
         Upstream::None => return Err(Refused::LastCopy("no leader is known".into()).into()),
     };

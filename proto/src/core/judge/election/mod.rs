@@ -254,6 +254,19 @@ fn is_final(status: &PeerStatus) -> bool {
     !status.is_primary && !status.lower_bound && status.position != Lsn::NONE
 }
 
+/// The voter that has the most WAL beyond ours, among those that cannot lead. Only WAL of our own timeline is known to
+/// continue ours.
+pub fn has_stranded_wal<'a>(race: &Race<'a>) -> Option<&'a MemberName> {
+    let applies = sync_active(race.view, race.config) && !race.by_hand;
+    let voters = (race.answers.iter()).filter(|(name, _)| applies && race.view.sync.lists(name));
+    voters
+        .filter_map(|(name, answer)| Some((name, responded(Some(answer))?)))
+        .filter(|(_, status)| is_final(status) && !is_candidate(status) && !status.by_hand)
+        .filter(|(_, status)| status.timeline == race.timeline && status.position > race.position)
+        .max_by_key(|(_, status)| status.position)
+        .map(|(name, _)| name)
+}
+
 /// The result of [`elect`], for display.
 pub fn stand(race: &Race<'_>) -> Verdict {
     elect(race).map_or_else(|refusal| refusal, |elected| elected.verdict)

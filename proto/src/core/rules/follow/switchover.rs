@@ -40,7 +40,7 @@ pub fn let_go(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -> Opti
             upstream::change(cx, Source::Nobody);
         }
         Upstream::None => {}
-        Upstream::Member { .. } | Upstream::Remote { .. } => return None,
+        Upstream::Member { .. } | Upstream::Voter { .. } | Upstream::Remote { .. } => return None,
     }
     let leader = next.clone();
     Some(Reason::CheckLineage { leader })

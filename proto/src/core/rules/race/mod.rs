@@ -1,8 +1,10 @@
 //! The leader race: whether this member may take the free lock.
 
 mod answers;
+mod stranded;
 mod unattended;
 mod unknown_etcd;
+mod voters;
 
 use self::unattended::{streams_from_last_leader, unattended, unattended_primary};
 use super::context::Context;
@@ -43,7 +45,9 @@ pub fn decide(cx: &mut Context) -> Reason {
     if !sample.in_recovery {
         return primary(cx, sample);
     }
-    if let Some(reason) = refuse_a_second_primary(cx, sample, since) {
+    if let Some(reason) =
+        refuse_a_second_primary(cx, sample, since).or_else(|| voters::disconnect(cx, sample, since))
+    {
         return reason;
     }
     if cx.paused() {
@@ -108,16 +112,21 @@ fn refuse_a_second_primary(
     sample: &SqlSample,
     since: MonoTime,
 ) -> Option<Reason> {
-    let (view, request) = (cx.view()?, cx.request()?);
+    let request = cx.request()?;
     if !cx.is_named() || request.old_primary_is_down {
         return None;
     }
     if let Some(why) = claim::evidence::second_primary(cx) {
         return Some(handover::refuse(cx, request, why));
     }
-    let record = view.record.as_ref().map(|entry| entry.record.state);
-    let leader = unattended_primary(cx, sample, since);
-    let leader = leader.filter(|_| record != Some(RecordState::Released))?;
+    if let Some(leader) = unattended::commits_unnoticed(cx) {
+        let why = failsafe::refusal(leader.as_str(), "it has missed the end of the pause");
+        return Some(handover::refuse(cx, request, why));
+    }
+    // An agent that has released the lock would take it again if its primary were started.
+    let leader = unattended_primary(cx, sample, since).filter(|leader| {
+        !unattended::is_released(cx) || unattended::has_no_agent(cx, leader, since)
+    })?;
     if cx.seen.postgres.sql_at < since + STREAM_GRACE {
         return Some(Reason::Unattended { leader });
     }
@@ -191,7 +200,11 @@ fn contest(cx: &mut Context, sample: &SqlSample, since: MonoTime, admitted: Admi
         answers: &answers,
         ..race
     };
-    match election::elect(&race) {
+    let result = election::elect(&race);
+    if let Some(reason) = stranded::fetch_wal(cx, &race, &result, since) {
+        return reason;
+    }
+    match result {
         Ok(elected)
             if round
                 .awaited()
@@ -211,8 +224,10 @@ fn without_asking(cx: &Context, race: &Race<'_>, sample: &SqlSample) -> Option<E
     // that primary runs without an agent.
     let held =
         (race.view.record.as_ref()).is_some_and(|entry| entry.record.state == RecordState::Held);
-    let may_run =
-        held && !request.old_primary_is_down && streams_from_last_leader(cx, sample).is_some();
+    // A switchover is released by an agent that has just stopped its primary.
+    let may_run = (held || !request.is_switchover())
+        && !request.old_primary_is_down
+        && streams_from_last_leader(cx, sample).is_some();
     if may_run || election::weighs_failover(race.view, race.config, race.me) {
         return None;
     }
@@ -292,6 +307,9 @@ fn won(
     admitted: Admitted,
     elected: &Elected,
 ) -> Reason {
+    if let Some(reason) = voters::await_disconnections(cx, race, elected, since) {
+        return reason;
+    }
     if let Some(absence) = absence::of_leader(race) {
         // A preferred member waits just as long, and gets its time afterwards.
         since = since + absence.rest;

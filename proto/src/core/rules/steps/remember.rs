@@ -5,6 +5,7 @@ use crate::core::judge::{failsafe, tenure};
 use crate::core::rules::context::Context;
 use crate::core::seen::{DataDir, Remembered};
 use crate::dcs::{ClusterView, LeaseRecord};
+use crate::ids::Epoch;
 
 /// What the disk should remember, if it has something else.
 pub fn to_store(cx: &mut Context) -> Option<Box<Remembered>> {
@@ -71,6 +72,7 @@ fn from_etcd(cx: &mut Context) -> Option<Box<Remembered>> {
         by_hand: cx.memory.by_hand,
         forked: cx.memory.own_wal.forked(),
         stopped_at: cx.memory.own_wal.stopped_at(),
+        paused_leadership: paused_leadership(cx, view),
     };
     if before == Some(&now) {
         cx.memory.etcd.disk_matches(view.revision);
@@ -78,6 +80,16 @@ fn from_etcd(cx: &mut Context) -> Option<Box<Remembered>> {
     }
     cx.memory.etcd.disk_differs();
     Some(Box::new(now))
+}
+
+/// The epoch of the last leader, until its member key shows that it knows of no pause. The key may expire before that.
+pub fn paused_leadership(cx: &Context, view: &ClusterView) -> Option<Epoch> {
+    let record = &view.record.as_ref()?.record;
+    let is_paused = match view.member(&record.owner) {
+        Some(member) => member.pause,
+        None => cx.remembered()?.paused_leadership == Some(record.epoch),
+    };
+    (is_paused && tenure::is_native(view)).then_some(record.epoch)
 }
 
 /// Renewals and challenges cause no write to the disk.

@@ -87,6 +87,21 @@ pub fn change(cx: &mut Context, source: Source) {
     cx.start(Job::Follow { follow });
 }
 
+/// Streams from a standby during an election. No commit waits for us there, so that needs no comparison.
+pub fn fetch_from(cx: &mut Context, voter: &MemberName) {
+    let follow = of_voter(cx, voter);
+    if let Some(follow) = follow.filter(|to| to != cx.seen.postgres.upstream())
+        && !cx.too_early()
+    {
+        cx.start(Job::Follow { follow });
+    }
+}
+
+fn of_voter(cx: &Context, voter: &MemberName) -> Option<Upstream> {
+    let (name, conn_url) = (voter.clone(), cx.member(voter)?.conn_url.clone()?);
+    Some(Upstream::Voter { name, conn_url })
+}
+
 /// Restarts the server in its current role. `request` is the id of the operator's request.
 pub fn restart(cx: &mut Context, source: Source, timeout: Duration, request: Option<u64>) {
     let follow = resolve(cx, source);
