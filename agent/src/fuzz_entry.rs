@@ -95,7 +95,7 @@ pub fn dsn(text: &str) -> Result<String, String> {
 }
 
 pub fn startup_packet(bytes: &[u8]) -> Option<Vec<u8>> {
-    replication_mode::with_replication(bytes)
+    replication_mode::with_replication(bytes, "true")
 }
 
 pub fn mount_point(field: &[u8]) -> Vec<u8> {

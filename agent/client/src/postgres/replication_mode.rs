@@ -1,4 +1,4 @@
-//! Replication connections. tokio-postgres does not support them, so `replication=true` is added to its startup packet.
+//! Replication connections. tokio-postgres does not support them, so the parameter `replication` is added to its startup packet.
 
 use std::io;
 use std::pin::Pin;
@@ -6,7 +6,7 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_postgres::tls::{TlsConnect, TlsStream};
 
-/// A stream that adds `replication=true` to the startup packet, which tokio-postgres cannot do. All other bytes,
+/// A stream that adds `replication` to the startup packet, which tokio-postgres cannot do. All other bytes,
 /// including a TLS request before that packet, pass unchanged.
 #[derive(Debug)]
 pub struct Startup<S> {
@@ -16,8 +16,8 @@ pub struct Startup<S> {
 
 #[derive(Debug)]
 enum Patch {
-    /// The startup packet has not been written yet.
-    Waiting,
+    /// The startup packet has not been written yet, and is to get this value.
+    Waiting(&'static str),
     /// Part of the changed packet has been written.
     Writing {
         packet: Vec<u8>,
@@ -29,20 +29,16 @@ enum Patch {
 }
 
 impl<S> Startup<S> {
-    /// Wraps `inner`. The startup packet is changed only if `replication` is set.
-    pub fn new(inner: S, replication: bool) -> Self {
-        let state = if replication {
-            Patch::Waiting
-        } else {
-            Patch::Done
-        };
+    /// Wraps `inner`. The startup packet is changed only if `replication` has a value.
+    pub fn new(inner: S, replication: Option<&'static str>) -> Self {
+        let state = replication.map_or(Patch::Done, Patch::Waiting);
         Self { inner, state }
     }
 }
 
-/// Adds `replication=true` to a startup packet (PostgreSQL documentation, "Message Formats", StartupMessage). `None` if
+/// Adds `replication=value` to a startup packet (PostgreSQL documentation, "Message Formats", StartupMessage). `None` if
 /// the bytes are not a startup packet.
-pub fn with_replication(packet: &[u8]) -> Option<Vec<u8>> {
+pub fn with_replication(packet: &[u8], value: &str) -> Option<Vec<u8>> {
     const PROTOCOL_3_0: [u8; 4] = [0, 3, 0, 0];
     let length = u32::from_be_bytes(packet.get(..4)?.try_into().ok()?);
     let whole = usize::try_from(length).ok()? == packet.len();
@@ -50,7 +46,7 @@ pub fn with_replication(packet: &[u8]) -> Option<Vec<u8>> {
         return None;
     }
     let (end, body) = packet.get(8..)?.split_last()?;
-    let parameter = b"replication\0true\0";
+    let parameter = format!("replication\0{value}\0").into_bytes();
     let length = length.checked_add(u32::try_from(parameter.len()).ok()?)?;
     let mut changed = length.to_be_bytes().to_vec();
     changed.extend(PROTOCOL_3_0);
@@ -77,8 +73,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Startup<S> {
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        if matches!(this.state, Patch::Waiting)
-            && let Some(packet) = with_replication(buf)
+        if let Patch::Waiting(value) = this.state
+            && let Some(packet) = with_replication(buf, value)
         {
             this.state = Patch::Writing {
                 packet,
@@ -127,8 +123,8 @@ impl<S: TlsStream + Unpin> TlsStream for Startup<S> {
 pub struct Inside<C> {
     /// Makes the TLS session.
     pub connector: C,
-    /// Whether to add `replication=true` to the startup packet.
-    pub replication: bool,
+    /// The value of `replication` in the startup packet, if it is to have one.
+    pub replication: Option<&'static str>,
 }
 
 impl<S, C> TlsConnect<S> for Inside<C>
@@ -164,22 +160,22 @@ mod tests {
 
     #[test]
     fn only_a_startup_packet_is_changed() {
-        let changed = with_replication(&packet(b"user\0a\0\0")).expect("a startup packet");
+        let changed = with_replication(&packet(b"user\0a\0\0"), "true").expect("a startup packet");
         assert_eq!(changed, packet(b"user\0a\0replication\0true\0\0"));
         let ssl_request = [0, 0, 0, 8, 4, 210, 22, 47];
-        assert_eq!(with_replication(&ssl_request), None);
+        assert_eq!(with_replication(&ssl_request, "true"), None);
         assert_eq!(
-            with_replication(&packet(b"user\0a\0\0")[..10]),
+            with_replication(&packet(b"user\0a\0\0")[..10], "true"),
             None,
             "not whole"
         );
-        assert_eq!(with_replication(b""), None);
+        assert_eq!(with_replication(b"", "true"), None);
     }
 
     proptest! {
         #[test]
         fn packet_reader_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..64)) {
-            let _ = with_replication(&bytes);
+            let _ = with_replication(&bytes, "database");
         }
     }
 }

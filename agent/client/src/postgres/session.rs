@@ -53,6 +53,9 @@ pub enum SessionKind {
     Plain,
     /// A walsender.
     Replication,
+    /// A superuser session in a walsender, which does not count against `max_connections`. It runs SQL, but only by
+    /// the simple query protocol.
+    WalSenderSql,
     /// A session with a pooler or through a proxy. It omits the startup parameter `options`, which PgBouncer refuses.
     /// Its `search_path` is therefore unsafe: a query must name the schema of every function, operator and type.
     Proxied,
@@ -119,7 +122,11 @@ async fn open(
     mode: TlsMode,
 ) -> Result<Client, ConnectError> {
     let config = session.startup(mode)?;
-    let replication = session.kind == SessionKind::Replication;
+    let replication = match session.kind {
+        SessionKind::Replication => Some("true"),
+        SessionKind::WalSenderSql => Some("database"),
+        SessionKind::Superuser | SessionKind::Plain | SessionKind::Proxied => None,
+    };
     match address {
         Address::Socket(dir, port) => {
             let path = dir.join(format!(".s.PGSQL.{port}"));
@@ -215,7 +222,7 @@ where
         }
     });
     // This override cannot be a startup option, because older servers refuse the name.
-    if major >= Some(17) && matches!(kind, SessionKind::Superuser | SessionKind::Plain) {
+    if major >= Some(17) && !matches!(kind, SessionKind::Replication | SessionKind::Proxied) {
         let set = client.batch_execute("SET transaction_timeout = 0").await;
         set.map_err(|err| classify(&err))?;
     }
@@ -335,7 +342,7 @@ impl Session<'_> {
             config.password(password);
         }
         match self.kind {
-            SessionKind::Superuser => config.options(format!(
+            SessionKind::Superuser | SessionKind::WalSenderSql => config.options(format!(
                 "-c statement_timeout={STATEMENT_TIMEOUT_MS} {OWN_DEFAULTS} {SUPERUSER_DEFAULTS}"
             )),
             SessionKind::Plain => config.options(format!(

@@ -5,7 +5,7 @@
 //! beginning one byte later. No real timeline begins at an odd position, and every comparison of histories, including
 //! that of `pg_rewind`, then finds the divergence at the true switch point.
 
-use super::lineage;
+use super::remote_sql::RemoteSql;
 use crate::postgres::context::PgContext;
 use crate::postgres::context::control_cache::Control;
 use crate::postgres::pgdata::{controldata, history, wal_end};
@@ -42,12 +42,10 @@ pub(super) async fn compare(
     }
     let link = local_word(ctx, &control, timeline, begins, 16).await?;
     let checksum = local_word(ctx, &control, timeline, begins, 24).await?;
-    let client = lineage::session(ctx, upstream).await.ok()?;
+    let sql = RemoteSql::open(ctx, upstream).await.ok()?;
     let mut same = Vec::new();
     for (file, offset, bytes) in [link, checksum] {
-        let query = "SELECT pg_catalog.pg_read_binary_file($1, $2, 8, true)";
-        let row = client.query_one(query, &[&file, &offset]).await.ok()?;
-        same.push(row.try_get::<_, &[u8]>(0).ok()? == bytes);
+        same.push(sql.has_bytes(&file, offset, bytes).await.ok()??);
     }
     // Both records follow the same record. With different links these are no headers, as in encrypted WAL.
     (same.first() == Some(&true)).then_some(())?;

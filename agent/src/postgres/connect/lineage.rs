@@ -1,5 +1,6 @@
 //! Asks another server for its timeline and the history of that timeline.
 
+use super::remote_sql::RemoteSql;
 use super::walsender::{self, WalsenderError};
 use super::{Role, first_record};
 use crate::clock;
@@ -107,18 +108,6 @@ impl LineageError {
     }
 }
 
-/// A session of the rewind user, or of the superuser if the rewind user does not exist yet.
-pub(crate) async fn session(ctx: &PgContext, upstream: &Upstream) -> Result<Client, ConnectError> {
-    match connect::remote(ctx, upstream, Role::Rewind).await {
-        Err(ConnectError::Other(_) | ConnectError::Denied(..))
-            if ctx.config().postgresql.rewind.is_some() =>
-        {
-            connect::remote(ctx, upstream, Role::Superuser).await
-        }
-        other => other,
-    }
-}
-
 /// Whether the server is a primary, its system identifier, and its timeline history.
 type Answer = (bool, SystemId, TimelineHistory);
 
@@ -132,19 +121,19 @@ async fn by_walsender(ctx: &PgContext, upstream: &Upstream) -> Result<Answer, Li
 
 /// Like [`by_walsender`], but with SQL functions that work only on a primary. Returns `None` for a standby.
 async fn by_sql(ctx: &PgContext, upstream: &Upstream) -> Result<Option<Answer>, LineageError> {
-    let client = session(ctx, upstream).await?;
-    if in_recovery(&client).await? {
-        return Ok(None);
-    }
-    let row = client
-        .query_one(
-            "SELECT system_identifier::text, \
-             pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_lsn()) \
-             FROM pg_catalog.pg_control_system()",
-            &[],
+    let sql = RemoteSql::open(ctx, upstream).await?;
+    let rows = sql
+        .rows(
+            "SELECT system_identifier, pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_lsn()) \
+             FROM pg_catalog.pg_control_system() WHERE NOT pg_catalog.pg_is_in_recovery()",
         )
         .await?;
-    let (id, segment): (String, String) = (row.try_get(0)?, row.try_get(1)?);
+    let Some(row) = rows.first() else {
+        return Ok(None);
+    };
+    let [Some(id), Some(segment)] = row.as_slice() else {
+        return Err(LineageError::Answer("identifier"));
+    };
     let system_id = id
         .parse()
         .map(SystemId)
@@ -158,12 +147,14 @@ async fn by_sql(ctx: &PgContext, upstream: &Upstream) -> Result<Option<Answer>, 
     if timeline <= Timeline::FIRST {
         return Ok(Some((true, system_id, TimelineHistory::first())));
     }
-    let file = format!("pg_wal/{:08X}.history", timeline.0);
-    let row = client
-        .query_one("SELECT pg_catalog.pg_read_binary_file($1)", &[&file])
-        .await?;
-    let content: Vec<u8> = row.try_get(0)?;
-    let history = TimelineHistory::parse(timeline, &String::from_utf8_lossy(&content))?;
+    // The name of a restore point in the file may be in any encoding.
+    let read = format!(
+        "SELECT pg_catalog.encode(pg_catalog.pg_read_binary_file('pg_wal/{:08X}.history'), 'escape')",
+        timeline.0
+    );
+    let content = sql.value(&read).await?;
+    let content = content.ok_or(LineageError::Answer("history file"))?;
+    let history = TimelineHistory::parse(timeline, &content)?;
     Ok(Some((true, system_id, history)))
 }
 

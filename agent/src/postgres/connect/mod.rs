@@ -12,6 +12,7 @@ pub mod lineage;
 pub(crate) mod logins;
 pub(crate) mod own_checkpoint;
 mod passfile;
+pub(crate) mod remote_sql;
 pub(crate) mod same_number;
 pub mod source;
 pub(crate) mod target;
@@ -55,6 +56,8 @@ pub enum ConninfoKind {
     Method,
     /// `pg_rewind --source-server`.
     Rewind,
+    /// The same, for a source that has only reserved connections left.
+    RewindAsSuperuser,
 }
 
 /// A session of the superuser with the local server, `application_name` "Patroni heartbeat".
@@ -105,6 +108,29 @@ pub async fn superuser_to(
     database: Option<&str>,
     application_name: &str,
 ) -> Result<Client, ConnectError> {
+    to_local(ctx, database, application_name, SessionKind::Superuser).await
+}
+
+/// Like [`superuser`], but a server without a free connection yields a WAL sender ([`remote_sql`]). Unlike
+/// [`superuser_even_if_full`], it suits long statements, but only `batch_execute` and `simple_query`.
+pub(crate) async fn superuser_or_wal_sender(ctx: &PgContext) -> Result<Arc<Client>, ConnectError> {
+    match superuser(ctx).await {
+        Err(ConnectError::Full(_)) => to_local(ctx, None, NO_MEMBER, SessionKind::WalSenderSql)
+            .await
+            .map(Arc::new),
+        other => other,
+    }
+}
+
+/// The `application_name` of a WAL sender that runs SQL. `pg_stat_replication` lists it, so it is not the member's.
+const NO_MEMBER: &str = "garden-agent checks";
+
+async fn to_local(
+    ctx: &PgContext,
+    database: Option<&str>,
+    application_name: &str,
+    kind: SessionKind,
+) -> Result<Client, ConnectError> {
     let config = ctx.config();
     let pg = &config.postgresql;
     let addresses = target::local(ctx, pg.use_unix_socket).await;
@@ -112,7 +138,7 @@ pub async fn superuser_to(
         database: database.unwrap_or(&pg.database),
         application_name,
         credentials: &pg.superuser,
-        kind: SessionKind::Superuser,
+        kind,
         kept_password: None,
     };
     first_of(&addresses, &session).await
@@ -152,6 +178,19 @@ pub async fn replication(
     to_upstream(ctx, upstream, role, SessionKind::Replication, database).await
 }
 
+/// A session of the superuser in a WAL sender of another server; see [`remote_sql`].
+async fn remote_wal_sender(ctx: &PgContext, upstream: &Upstream) -> Result<Client, ConnectError> {
+    let database = &ctx.config().postgresql.database;
+    to_upstream(
+        ctx,
+        upstream,
+        Role::Superuser,
+        SessionKind::WalSenderSql,
+        database,
+    )
+    .await
+}
+
 async fn to_upstream(
     ctx: &PgContext,
     upstream: &Upstream,
@@ -170,7 +209,10 @@ async fn to_upstream(
         .collect();
     let session = Session {
         database,
-        application_name: &config.name,
+        application_name: match kind {
+            SessionKind::WalSenderSql => NO_MEMBER,
+            _ => &config.name,
+        },
         credentials: target::credentials(pg, role),
         kind,
         kept_password: None,
@@ -194,12 +236,13 @@ async fn primary_of(addresses: &[Address], session: &Session<'_>) -> Result<Clie
                 continue;
             }
         };
-        let question = client.query_one("SELECT pg_catalog.pg_is_in_recovery()", &[]);
+        let question = walsender::in_recovery(&client);
         let answer = tokio::time::timeout(CONNECT_LIMIT, question).await;
-        match answer.map(|row| row.and_then(|row| row.try_get(0))) {
+        match answer {
             Ok(Ok(false)) => return Ok(client),
             Ok(Ok(true)) => standby = standby.or(Some(client)),
-            Ok(Err(err)) => failure = classify(&err),
+            Ok(Err(walsender::WalsenderError::Query(err))) => failure = classify(&err),
+            Ok(Err(err)) => failure = ConnectError::Other(err.to_string()),
             Err(_) => {
                 failure = ConnectError::Silent(match address {
                     Address::Tcp(host, port) => format!("{host}:{port}"),

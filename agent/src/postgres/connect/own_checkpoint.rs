@@ -2,6 +2,7 @@
 //! leader's timeline, as a restored backup does when it is tried, neither positions nor history files show that.
 
 use super::lineage::{self, LineageError};
+use super::remote_sql::RemoteSql;
 use super::{Role, first_record, walsender};
 use crate::postgres::connect;
 use crate::postgres::context::{PgContext, chain};
@@ -81,19 +82,13 @@ async fn look_up(
     let Some((file, offset, ours)) = word.filter(|(.., ours)| ours[1..4] == [0; 3]) else {
         return Ok(OwnCheckpoint::NotCompared);
     };
-    let client = lineage::session(ctx, upstream).await?;
-    let query = "SELECT pg_catalog.pg_read_binary_file($1, $2, 8, true)";
-    let row = match client.query_one(query, &[&file, &offset]).await {
-        Err(err) if err.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
-            return Ok(OwnCheckpoint::NotCompared);
-        }
-        other => other?,
-    };
-    Ok(match row.try_get::<_, Option<&[u8]>>(0)? {
-        None => OwnCheckpoint::NotCompared,
-        Some(word) if word == ours => OwnCheckpoint::Shared,
-        Some(_) => lacking,
-    })
+    let sql = RemoteSql::open(ctx, upstream).await?;
+    match sql.has_bytes(&file, offset, ours).await {
+        Ok(Some(true)) => Ok(OwnCheckpoint::Shared),
+        Ok(Some(false)) => Ok(lacking),
+        Err(err) if err.code() != Some(&SqlState::INSUFFICIENT_PRIVILEGE) => Err(err.into()),
+        Ok(None) | Err(_) => Ok(OwnCheckpoint::NotCompared),
+    }
 }
 
 /// The end of the leader's WAL. It is read after our checkpoint, so that it cannot merely be outdated.

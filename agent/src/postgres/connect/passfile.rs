@@ -34,9 +34,10 @@ pub async fn conninfo(
     let text = target::conninfo(&config, upstream, kind, version, with_passfile)?;
     Ok(match kind {
         ConninfoKind::Method => text,
-        ConninfoKind::PrimaryConninfo | ConninfoKind::Basebackup | ConninfoKind::Rewind => {
-            text + &super::hosts::pin(upstream).await
-        }
+        ConninfoKind::PrimaryConninfo
+        | ConninfoKind::Basebackup
+        | ConninfoKind::Rewind
+        | ConninfoKind::RewindAsSuperuser => text + &super::hosts::pin(upstream).await,
     })
 }
 

@@ -179,9 +179,7 @@ pub(crate) fn conninfo(
     let mut options = match kind {
         // `sslpassword` may stay, because this string goes into a file and not on a command line.
         ConninfoKind::PrimaryConninfo => plain_options(credentials),
-        ConninfoKind::Basebackup | ConninfoKind::Method | ConninfoKind::Rewind => {
-            argument_options(credentials, role)
-        }
+        _ => argument_options(credentials, role),
     };
     options.retain(|(key, _)| known(key));
     if kind == ConninfoKind::PrimaryConninfo {
@@ -209,7 +207,10 @@ pub(crate) fn conninfo(
     if slot_at_several {
         options.push(("target_session_attrs", String::from("read-write")));
     }
-    if matches!(kind, ConninfoKind::Basebackup | ConninfoKind::Rewind) {
+    if matches!(
+        kind,
+        ConninfoKind::Basebackup | ConninfoKind::Rewind | ConninfoKind::RewindAsSuperuser
+    ) {
         options.extend(impatience());
     }
     pairs.extend(options);
@@ -306,6 +307,7 @@ pub(crate) fn role_of(kind: ConninfoKind) -> Role {
             Role::Replication
         }
         ConninfoKind::Rewind => Role::Rewind,
+        ConninfoKind::RewindAsSuperuser => Role::Superuser,
     }
 }
 

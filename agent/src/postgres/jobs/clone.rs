@@ -12,6 +12,7 @@ use super::replace;
 use super::start;
 use super::stop::{self, Stop};
 use super::target_dir;
+use super::trial_backup;
 use super::wipe::{self, By, Change, Permit};
 use crate::postgres::connect::lineage;
 use crate::postgres::connect::{self, ConninfoKind, Role};
@@ -101,11 +102,12 @@ async fn check_first(
     let source = source.filter(|source| source.streams());
     let methods = methods(job, &config.postgresql, source, basebackup_only);
     let copied = source.filter(|_| methods.first() == Some(&ReplicaMethod::Basebackup));
-    replace::check(job, copied).await?;
+    replace::check(job).await?;
     let (Some(source), Some(plan)) = (copied, plan) else {
         return Ok(());
     };
     target_dir::see_to(job, |dir| target_dir::fillable(dir, true, BASEBACKUP)).await?;
+    trial_backup::check(job, source).await?;
     let tablespaces = replace::tablespaces(job, source).await?;
     target_dir::see_to(job, move |dir| {
         let found = plan.in_the_way(configured_wal(&config.postgresql), &tablespaces);

@@ -1,7 +1,7 @@
 //! What a rewind, a reinitialization and an automatic clone share: the checks for what would stop them halfway, and
 //! keeping what belongs to the member ([`pgdata::kept`], [`pgdata::places`]).
 
-use crate::postgres::connect::lineage;
+use crate::postgres::connect::remote_sql::{RemoteSql, literal};
 use crate::postgres::pgdata::{self, kept, own_files, places};
 use crate::postgres::shared::{JobCx, JobError};
 use garden_config::PostgresConfig;
@@ -9,15 +9,14 @@ use proto::core::seen::{Failure, Upstream};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
 
 /// Timeout of a query on the source. A database may have a million files.
 const SOURCE_LIMIT: Duration = Duration::from_secs(60);
 
-/// Opens each file that is not named in `$1` or below such a directory. A socket or a FIFO has no size.
+/// Opens each file that is not in `NAMES` or below such a directory. A socket or a FIFO has no size.
 const OPEN_ALL: &str = "WITH RECURSIVE found(path) AS ( \
-        SELECT name FROM pg_ls_dir('.', true, false) name WHERE name <> ALL ($1) AND name !~ '^pgsql_tmp' \
+        SELECT name FROM pg_ls_dir('.', true, false) name WHERE name NOT IN (NAMES) AND name !~ '^pgsql_tmp' \
         UNION ALL SELECT path || '/' || pg_ls_dir(path, true, false) FROM found WHERE (pg_stat_file(path, true)).isdir) \
     SELECT count(pg_read_binary_file(path, 0, 0, true)) FROM found, pg_stat_file(path, true) WHERE NOT isdir AND size > 0";
 
@@ -28,13 +27,13 @@ const TABLESPACES: &str = "SELECT pg_tablespace_location(oid) FROM pg_tablespace
 async fn ask<T>(
     job: &JobCx,
     source: &Upstream,
-    query: impl AsyncFnOnce(Client) -> Option<T>,
+    query: impl AsyncFnOnce(RemoteSql) -> Option<T>,
 ) -> Result<Option<T>, JobError> {
     let asked = async {
-        let client = lineage::session(job.ctx(), source).await.ok()?;
+        let sql = RemoteSql::open(job.ctx(), source).await.ok()?;
         let allow = format!("SET statement_timeout = {}", 2 * SOURCE_LIMIT.as_millis());
-        client.batch_execute(&allow).await.ok()?;
-        query(client).await
+        sql.rows(&allow).await.ok()?;
+        query(sql).await
     };
     let limited = tokio::time::timeout(SOURCE_LIMIT, asked);
     let ended = job.cancel.run_until_cancelled(limited).await;
@@ -47,20 +46,21 @@ async fn ask<T>(
     }))
 }
 
-/// Fails if the member's own files cannot be kept, or if the server `copied` cannot read one of its files.
-/// `pg_rewind` and `pg_basebackup` notice that only after the local data was changed.
-pub(super) async fn check(job: &JobCx, copied: Option<&Upstream>) -> Result<(), JobError> {
+/// Fails if the member's own files cannot be kept.
+pub(super) async fn check(job: &JobCx) -> Result<(), JobError> {
     let config = job.ctx().config();
     let find = move || Ok(kept::obstacle(&config.postgresql));
-    if let Some(why) = job.blocking(find).await? {
-        return Err(JobError::other(why).of_place());
-    }
-    let Some(source) = copied else {
-        return Ok(());
-    };
-    let unreadable = |client: Client| async move {
-        let data: Vec<&str> = own_files::of_server().collect();
-        let error = client.query_one(OPEN_ALL, &[&data]).await.err()?;
+    let obstacle = job.blocking(find).await?;
+    obstacle.map_or(Ok(()), |why| Err(JobError::other(why).of_place()))
+}
+
+/// The error with which `source` fails to read one of its files. `pg_rewind` and `pg_basebackup` notice that only after
+/// the local data was changed. Like `pg_rewind`, but unlike `pg_basebackup`, this follows every symbolic link.
+pub(super) async fn unreadable(job: &JobCx, source: &Upstream) -> Result<Option<String>, JobError> {
+    let open_all = |sql: RemoteSql| async move {
+        let names: Vec<String> = own_files::of_server().map(literal).collect();
+        let query = OPEN_ALL.replace("NAMES", &names.join(", "));
+        let error = sql.rows(&query).await.err()?;
         let error = error.as_db_error()?;
         // A user who may not call these functions gets the same code.
         let is_of_file = *error.code() == SqlState::INSUFFICIENT_PRIVILEGE
@@ -68,18 +68,19 @@ pub(super) async fn check(job: &JobCx, copied: Option<&Upstream>) -> Result<(), 
             && error.routine() != Some("convert_and_check_filename");
         is_of_file.then(|| error.message().to_owned())
     };
-    match ask(job, source, unreadable).await? {
-        // This kind of failure is retried, and never leads to a removal of the data.
-        Some(why) => Err(JobError::Failed(Failure::SourceUnavailable(format!(
-            "{why}. Make that file in the source's data directory readable for PostgreSQL, or move it away"
-        )))),
-        None => Ok(()),
-    }
+    ask(job, source, open_all).await
+}
+
+/// The failure for an [`unreadable`] file. This kind is retried, and never leads to a removal of the data.
+pub(super) fn refusal(why: &str) -> JobError {
+    JobError::Failed(Failure::SourceUnavailable(format!(
+        "{why}. Make that file in the source's data directory readable for PostgreSQL, or move it away"
+    )))
 }
 
 /// The local directories into which `pg_basebackup` would copy the source's tablespaces; none if that is unknown.
 pub(super) async fn tablespaces(job: &JobCx, source: &Upstream) -> Result<Vec<PathBuf>, JobError> {
-    let rows = |client: Client| async move { client.query(TABLESPACES, &[]).await.ok() };
+    let rows = |sql: RemoteSql| async move { sql.column(TABLESPACES).await.ok() };
     let rows = ask(job, source, rows).await?.unwrap_or_default();
     let config = job.ctx().config();
     let options = config.postgresql.basebackup_options.iter();
@@ -95,7 +96,7 @@ pub(super) async fn tablespaces(job: &JobCx, source: &Upstream) -> Result<Vec<Pa
         let mapped = mappings.find(|(from, _)| Path::new(from) == Path::new(theirs));
         PathBuf::from(mapped.map_or(theirs, |(_, to)| to))
     };
-    let locations = rows.iter().filter_map(|row| row.try_get(0).ok());
+    let locations = rows.iter().map(String::as_str);
     Ok(locations
         .map(local)
         .filter(|dir| dir.is_absolute())

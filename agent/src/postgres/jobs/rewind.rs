@@ -8,13 +8,14 @@ use super::archive;
 use super::lost;
 use super::renumber;
 use super::replace;
+use super::rewind_login::{self, Login};
 use super::single_user;
 use super::start::remove_signal_files;
 use super::stop::{self, Stop};
 use super::target_dir;
 use super::wipe::{self, By, Change, Permit};
-use crate::postgres::connect::lineage;
-use crate::postgres::connect::{self, ConninfoKind, Role};
+use crate::postgres::connect;
+use crate::postgres::connect::remote_sql::RemoteSql;
 use crate::postgres::context::chain;
 use crate::postgres::pgdata;
 use crate::postgres::pgdata::controldata;
@@ -57,11 +58,26 @@ pub(crate) async fn run(job: &JobCx, source: &Upstream) -> Result<JobEnd, JobErr
     }
     archive::note_before_rewind(job).await;
     refuse_sockets(job, source).await?;
-    replace::check(job, Some(source)).await?;
-    // S7: the steps above can take long, and the source may have been demoted meanwhile.
-    let permit = wipe::permitted(job, source, Change::Rewind).await?;
-    rewind(job, source, same_number, permit).await?;
-    Ok(JobEnd::Done)
+    replace::check(job).await?;
+    if let Some(why) = replace::unreadable(job, source).await? {
+        return Err(replace::refusal(&why));
+    }
+    let mut result = Ok(());
+    for room in rewind_login::TERMINATED {
+        let login = Login::find(job, source).await?;
+        // S7: the steps above can take long, and the source may have been demoted meanwhile.
+        let permit = wipe::permitted(job, source, Change::Rewind).await?;
+        result = rewind(job, source, same_number.clone(), (&login, room), permit).await;
+        let has_not_connected = matches!(
+            result,
+            Err(JobError::Failed(Failure::SourceUnavailable(_))
+                | JobError::Diagnosed(Failure::SourceUnavailable(_), _))
+        );
+        if !(has_not_connected && login.needs_room()) {
+            break;
+        }
+    }
+    result.map(|()| JobEnd::Done)
 }
 
 /// Whether `pg_rewind` can read the last timeline from the control file. Before PostgreSQL 16 it uses only the last
@@ -75,37 +91,28 @@ fn tells_its_timeline(control: &ControlData) -> bool {
 /// Checks that the source is a primary, and waits for a checkpoint on its current timeline. `pg_rewind` reads the
 /// timeline from the control file, and would find no divergence before that checkpoint.
 async fn source_is_ready(job: &JobCx, source: &Upstream) -> Result<(), JobError> {
-    let client = lineage::session(job.ctx(), source)
+    let sql = RemoteSql::open(job.ctx(), source)
         .await
         .map_err(|err| JobError::source(&err))?;
     let until = Instant::now() + SOURCE_CHECKPOINT_LIMIT;
     let mut ordered = false;
     loop {
-        let row = client
-            .query_one(
-                "SELECT pg_catalog.pg_is_in_recovery(), CASE WHEN pg_catalog.pg_is_in_recovery() \
-                 THEN NULL ELSE pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_lsn()) END, \
-                 (SELECT timeline_id FROM pg_catalog.pg_control_checkpoint())",
-                &[],
+        let has_checkpoint = sql
+            .value(
+                "SELECT pg_catalog.left(pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_lsn()), 8) \
+                 = pg_catalog.lpad(pg_catalog.upper(pg_catalog.to_hex(timeline_id)), 8, '0') \
+                 FROM pg_catalog.pg_control_checkpoint() WHERE NOT pg_catalog.pg_is_in_recovery()",
             )
             .await
-            .map_err(|err| JobError::source(&err))?;
-        let (in_recovery, segment, checkpointed): (bool, Option<String>, i32) =
-            (row.try_get(0)?, row.try_get(1)?, row.try_get(2)?);
-        let current = segment.as_deref().and_then(|name| name.get(..8));
-        let current = current.and_then(|hex| i32::from_str_radix(hex, 16).ok());
-        if in_recovery {
-            return Err(unavailable("the source is in recovery"));
-        }
-        if current == Some(checkpointed) {
+            .map_err(|err| JobError::source(&err))?
+            .ok_or_else(|| unavailable("the source is in recovery"))?;
+        if has_checkpoint == "t" {
             return Ok(());
         }
         if !std::mem::replace(&mut ordered, true) {
             // `CHECKPOINT` needs a superuser or, from PostgreSQL 15 on, pg_checkpoint. If it fails, wait for the
             // checkpoint that the source's agent requests.
-            let order = client
-                .batch_execute("SET statement_timeout = 0; CHECKPOINT")
-                .await;
+            let order = sql.rows("SET statement_timeout = 0; CHECKPOINT").await;
             if let Err(err) = order {
                 tracing::debug!(
                     error = chain(&err),
@@ -130,9 +137,8 @@ async fn refuse_sockets(job: &JobCx, source: &Upstream) -> Result<(), JobError> 
     let query = "SELECT name FROM pg_catalog.pg_ls_dir('.', true, false) AS name \
         WHERE name ~ '^[.]s[.]PGSQL[.][0-9]+$' LIMIT 1";
     let find = async {
-        let client = lineage::session(job.ctx(), source).await.ok()?;
-        let row = client.query_opt(query, &[]).await.ok()??;
-        row.try_get::<_, String>(0).ok()
+        let sql = RemoteSql::open(job.ctx(), source).await.ok()?;
+        sql.value(query).await.ok()?
     };
     match find.await {
         Some(name) if job.ctx().major_version().await? >= 15 => {
@@ -159,11 +165,12 @@ async fn rewind(
     job: &JobCx,
     source: &Upstream,
     same_number: Option<TimelineHistory>,
+    (login, room): (&Login, usize),
     _permit: Permit,
 ) -> Result<(), JobError> {
     let config = job.ctx().config();
     let pg = &config.postgresql;
-    let conninfo = connect::conninfo(job.ctx(), source, ConninfoKind::Rewind)
+    let conninfo = connect::conninfo(job.ctx(), source, login.kind)
         .await
         .map_err(|err| JobError::source(&err))?;
     let version = job.ctx().major_version().await?;
@@ -178,7 +185,10 @@ async fn rewind(
         job.ctx().bin("pg_rewind"),
         rewind_args(pg, &conninfo, version, archive.is_some()),
     )
-    .envs(connect::environment(pg, Role::Rewind))
+    .envs(connect::environment(
+        pg,
+        connect::target::role_of(login.kind),
+    ))
     .env("PGOPTIONS", "-c statement_timeout=0")
     .env("LC_ALL", "C")
     .measured(&job.ctx().progress)
@@ -203,6 +213,7 @@ async fn rewind(
             .map_err(|err| half_done(chain(&err)))?;
     }
     job.phase("pg_rewind").await;
+    login.make_room(room).await;
     let outcome = tokio::select! {
         outcome = tool::run_or_kill(tool, &job.cancel) => outcome,
         () = tell_of_a_silent_archive(&dir, archive.is_some()) => std::future::pending().await,

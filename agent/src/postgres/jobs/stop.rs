@@ -263,7 +263,8 @@ async fn stop_unguarded(job: &JobCx, pid: i32, stop: &Stop) -> Result<(), JobErr
 /// `CHECKPOINT` on the local server. Without a `limit`, it may take as long as it makes progress.
 pub(crate) async fn checkpoint(shared: &Shared, limit: Option<Duration>) -> Result<(), String> {
     let work = async {
-        let client = connect::superuser(&shared.ctx)
+        // A former leader is rewound only after this checkpoint, and the commits that fill the server may wait for it.
+        let client = connect::superuser_or_wal_sender(&shared.ctx)
             .await
             .map_err(|err| chain(&err))?;
         // `SET LOCAL`, because this may be the shared monitoring session.

@@ -9,6 +9,7 @@ mod divergence;
 mod elections;
 mod etcd_elections;
 mod failsafe;
+mod full_leaders;
 mod host_names;
 mod local_logins;
 mod lost_etcd;
