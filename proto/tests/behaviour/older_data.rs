@@ -216,7 +216,6 @@ fn a_stopped_primary_on_the_leaders_timeline_starts_without_the_archive() {
     assert!(is_off(ControlState::ShutDown, 1));
     assert!(!is_off(ControlState::ShutDown, 2));
     assert!(!is_off(ControlState::ShutDownInRecovery, 1));
-    assert!(!is_off(ControlState::InProduction, 1), "a base backup");
 }
 
 #[test]

@@ -15,6 +15,7 @@ use crate::postgres::pgdata::controldata;
 use crate::postgres::pgdata::history;
 use crate::postgres::shared::{JobCx, JobError};
 use proto::wal::Timeline;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The `recovery_target_timeline` for this start; `None` means `latest`.
@@ -33,7 +34,10 @@ pub(crate) async fn for_start(job: &JobCx) -> Result<Option<Timeline>, JobError>
         // report its position before a rewind.
         return Ok(None);
     }
-    for target in [led, own] {
+    // A former primary keeps to its own timeline until it has been compared with the leader.
+    let uncompared =
+        control.state.is_of_a_primary() && job.shared.archive_off.load(Ordering::Relaxed);
+    for target in [if uncompared { own } else { led }, own] {
         if target == Timeline::FIRST || is_known(job, target).await? {
             tracing::warn!(
                 "the archive has a timeline {stray} that no leader had: a server was promoted manually. This \

@@ -11,7 +11,8 @@ use std::io;
 use std::path::Path;
 use tokio_postgres::Client;
 
-const CONTROL: &str = "SELECT GREATEST(c.timeline_id, r.min_recovery_end_timeline), i.bytes_per_wal_segment \
+const CONTROL: &str = "SELECT GREATEST(c.timeline_id, r.min_recovery_end_timeline), i.bytes_per_wal_segment, \
+    r.min_recovery_end_lsn::text \
     FROM pg_catalog.pg_control_checkpoint() c, pg_catalog.pg_control_recovery() r, pg_catalog.pg_control_init() i";
 
 /// The timeline of the local standby, whose received and replayed WAL ends at `ends`.
@@ -31,8 +32,13 @@ pub(crate) async fn of_standby(
     let (control, segment_size) = number(0)
         .zip(number(1))
         .ok_or("the control file has no timeline")?;
-    let dir = ctx.data_dir();
-    let found = disk::on_disk(move || reached(&dir, Timeline(control), ends, segment_size.into()));
+    let minimum = row
+        .try_get::<_, &str>(2)
+        .ok()
+        .and_then(|text| text.parse().ok());
+    let minimum: Lsn = minimum.ok_or("the control file has no minimum recovery point")?;
+    let (dir, control) = (ctx.data_dir(), (Timeline(control), minimum));
+    let found = disk::on_disk(move || reached(&dir, control, ends, segment_size.into()));
     match found.await {
         Some(found) => found.map_err(|err| format!("cannot read the timeline from pg_wal: {err}")),
         None => Err(String::from(
@@ -43,9 +49,12 @@ pub(crate) async fn of_standby(
 
 /// The latest descendant of `control` that has begun before one of the `ends`, and has the segment of that end. A
 /// history file alone proves nothing, because a standby also fetches those of timelines that it cannot follow.
+///
+/// Nor does a timeline count that leaves `control` before the `minimum` recovery point. Crash recovery can pass the
+/// switch point, and the server then fetches that timeline's segment although it has diverged (S18).
 fn reached(
     data_dir: &Path,
-    control: Timeline,
+    (control, minimum): (Timeline, Lsn),
     ends: [Lsn; 2],
     segment_size: u64,
 ) -> io::Result<Timeline> {
@@ -61,7 +70,7 @@ fn reached(
             let history = history::read(data_dir, timeline)?;
             let empty = || io::Error::other(format!("{} is empty", history::name(timeline)));
             let begins = history.switches.last().ok_or_else(empty)?.switch;
-            if begins < end && history.switch_point(control).is_some() {
+            if begins < end && history.switch_point(control) >= Some(minimum) {
                 return Ok(timeline);
             }
         }
@@ -78,6 +87,10 @@ mod tests {
 
     /// The timeline at `end`, if the control file shows the first. The second and third both leave it at [`SWITCH`].
     fn found(segments: &[(u32, u64)], end: u64, second: &str) -> Option<u32> {
+        found_beyond(SIZE, segments, end, second)
+    }
+
+    fn found_beyond(minimum: u64, segments: &[(u32, u64)], end: u64, second: &str) -> Option<u32> {
         let temp = tempfile::tempdir().expect("a temporary directory");
         let wal = temp.path().join("pg_wal");
         std::fs::create_dir(&wal).expect("create");
@@ -87,7 +100,12 @@ mod tests {
             let name = wal_end::segment(Timeline(*timeline), Lsn(number * SIZE), SIZE);
             std::fs::write(wal.join(name), "").expect("write");
         }
-        let found = reached(temp.path(), Timeline::FIRST, [Lsn::NONE, Lsn(end)], SIZE);
+        let found = reached(
+            temp.path(),
+            (Timeline::FIRST, Lsn(minimum)),
+            [Lsn::NONE, Lsn(end)],
+            SIZE,
+        );
         found.ok().map(|timeline| timeline.0)
     }
 
@@ -105,6 +123,19 @@ mod tests {
             let found = found(segments, end, "1\t0/3000100\twhy\n");
             assert_eq!(found, Some(expected), "{segments:?} at {end:x}");
         }
+    }
+
+    #[test]
+    fn a_timeline_does_not_count_if_crash_recovery_has_passed_its_beginning() {
+        let after = |minimum| {
+            found_beyond(
+                minimum,
+                &[(1, 3), (2, 3)],
+                SWITCH + 80,
+                "1\t0/3000100\twhy\n",
+            )
+        };
+        assert_eq!([SWITCH, SWITCH + 8].map(after), [Some(2), Some(1)]);
     }
 
     #[test]

@@ -3,7 +3,8 @@
 //!
 //! The worst case: a standby that cannot connect to the new primary uses the archive `ttl` later.
 
-use super::{older_data, upstream};
+use super::{older_data, standing, upstream};
+use crate::core::judge::remedy::divergence;
 use crate::core::judge::tenure::Lock;
 use crate::core::rules::context::Context;
 use crate::core::seen::{ControlState, RewindState};
@@ -28,6 +29,8 @@ pub fn take_note(cx: &mut Context) {
         leader.is_some_and(|leader| matches!(leader.role.as_deref(), Some("replica" | "promoted")));
     cx.archive_off = promotes
         || awaits_comparison(cx)
+        || recovers_from_crash(cx)
+        || (is_off(cx) && older_data::has_written(cx) && may_have_diverged(cx))
         || cx.memory.own_wal.reverted_from().is_some()
         || waited.is_some_and(|waited| waited < cx.settings.cluster.timing.ttl());
 }
@@ -56,6 +59,58 @@ fn awaits_comparison(cx: &Context) -> bool {
         && upstream::target(cx, leader).streams()
         && upstream::needs_comparison(cx, leader)
         && !cx.memory.rejoin.is_behind(leader)
+}
+
+/// Whether a crashed primary has yet to find the end of its WAL, while there may be a later timeline (guarantee S18).
+/// Crash recovery ignores the switch point. PostgreSQL would then continue in the later timeline's segment from the
+/// archive, on pages that may have diverged. It checks the switch point of a timeline that it finds after its start.
+///
+/// The worst case: such a server stands for election without the archive's WAL, if etcd was unavailable at its start.
+fn recovers_from_crash(cx: &Context) -> bool {
+    let postgres = &cx.seen.postgres;
+    let Some(control) = &postgres.control else {
+        return false;
+    };
+    // A new copy cannot start without the archive, and the control file may still be that of the old data.
+    let job = cx.seen.job.as_ref();
+    let is_copy = control.is_backup || job.is_some_and(|job| job.job.replaces_data());
+    let has_crashed = control.state.is_of_a_primary() && control.state != ControlState::ShutDown;
+    let awaits_start = cx.sample().is_none() && (!cx.alive() || postgres.signal_file);
+    let may_be_replaced = || match (&cx.settings.cluster.standby_cluster, &cx.lock) {
+        // Without a stream, the start may never end.
+        (Some(remote), _) => upstream::remote(remote).streams(),
+        (None, Lock::Other(_) | Lock::Unknown(_)) => true,
+        (None, Lock::Free) => standing::leaders_timeline(cx) > Some(control.last_timeline()),
+        (None, Lock::Mine(_) | Lock::Inherited) => false,
+    };
+    has_crashed && !is_copy && awaits_start && may_be_replaced()
+}
+
+/// Whether this standby is beyond the end of its timeline according to `/history`, or is a former primary that waits for
+/// the comparison with the leader's history.
+///
+/// The worst case: an intact former primary gets neither WAL from the archive nor readers until the leader responds.
+pub fn may_have_diverged(cx: &Context) -> bool {
+    let postgres = &cx.seen.postgres;
+    let is_standby = cx.alive() && postgres.signal_file;
+    let receiver = cx.sample().and_then(|sample| sample.receiver.as_ref());
+    let streams = receiver.is_some_and(|receiver| receiver.status == "streaming");
+    if !is_standby || streams || cx.settings.cluster.standby_cluster.is_some() {
+        return false;
+    }
+    let noted = || {
+        cx.view()
+            .is_some_and(|view| divergence::noted(postgres, &view.history).is_some())
+    };
+    match &cx.lock {
+        Lock::Mine(_) | Lock::Inherited => false,
+        Lock::Free | Lock::Unknown(_) => noted(),
+        Lock::Other(leader) if cx.memory.rejoin.is_behind(leader) => false,
+        Lock::Other(leader) => {
+            let waits = !postgres.upstream().streams() && upstream::target(cx, leader).streams();
+            (waits && older_data::has_written(cx)) || noted()
+        }
+    }
 }
 
 /// The leader, if we are its running standby, and can do without our archive. A start cannot.
