@@ -107,6 +107,7 @@ const OWNERS: &[(&str, &str)] = &[
     ("paused_at", "decide.rs"),
     ("preparation", "preparation"),
     ("promotion", "lead/promotion"),
+    ("reads", "steps/reads.rs"),
     ("seen_job", "finished.rs"),
     ("stepping_down", "steps/release.rs"),
     ("trouble", "health.rs"),

@@ -64,6 +64,10 @@ pub struct Standing {
     /// A standby's configuration is written without `restore_command`, until it knows where the new timeline begins.
     #[serde(default)]
     pub archive_off: bool,
+    /// This standby has diverged or may have, or has received no WAL for `ttl` although the leader has more. It fails
+    /// the health checks for reads.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unfit_for_reads: bool,
     /// This member remembers a later state of the cluster than etcd shows (guarantee S23).
     #[serde(default)]
     pub etcd_outdated: bool,

@@ -24,6 +24,7 @@ mod older_data;
 mod open_grant;
 mod owner;
 mod pause;
+mod reads;
 mod requests;
 mod rewound;
 mod slots;

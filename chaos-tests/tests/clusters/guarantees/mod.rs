@@ -16,6 +16,7 @@ mod lost_etcd;
 mod moved_data;
 mod older_disks;
 mod pause;
+mod reads;
 mod refusals;
 mod requests;
 mod shutdowns;

@@ -82,6 +82,9 @@ pub struct Published {
     /// reached a quorum yet (S9), or the leader can neither renew its lease nor commit.
     #[serde(rename = "hold_back")]
     pub unready: Option<String>,
+    /// See [`Standing::unfit_for_reads`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unfit_for_reads: bool,
     /// Maintenance mode.
     pub paused: bool,
     /// Failsafe mode keeps the primary running without etcd. This member is that primary, or has
@@ -164,6 +167,7 @@ impl Published {
             lease_until: None,
             writable: false,
             unready: None,
+            unfit_for_reads: false,
             paused: false,
             failsafe_active: false,
             watchdog_failed: false,
@@ -205,6 +209,7 @@ impl Published {
             lease_until: standing.lease_until,
             writable: standing.writable,
             unready: standing.unready.clone(),
+            unfit_for_reads: standing.unfit_for_reads,
             paused: settings.cluster.pause,
             failsafe_active: standing.failsafe_active,
             watchdog_failed: seen.watchdog_failed,

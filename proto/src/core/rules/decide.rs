@@ -9,7 +9,7 @@ use super::context::Context;
 use super::lead::{promotion, recovered};
 use super::steps::{archive, by_hand, configure, expiry, heirs, older_data, remember, withdraw};
 use super::steps::{
-    claim, doubt, epochs, fence, outdated, release, stalls, standing, stop, upstream,
+    claim, doubt, epochs, fence, outdated, reads, release, stalls, standing, stop, upstream,
 };
 use super::{
     down, empty, finished, follow, give_way, handover, health, hold, housekeeping, inherit, lead,
@@ -118,6 +118,7 @@ fn maintain(cx: &mut Context) {
     follow::do_not_connect_for_ever(cx);
     doubt::watch_leader(cx);
     follow::watch_arrivals(cx);
+    reads::take_note(cx);
     housekeeping::housekeeping(cx);
     housekeeping::forget_what_is_over(cx);
 }
@@ -151,6 +152,7 @@ fn published(cx: &mut Context, goal: LeaseGoal) -> Standing {
         epoch: epochs::highest_epoch(cx),
         leaders_timeline: standing::leaders_timeline(cx),
         archive_off: cx.archive_off,
+        unfit_for_reads: reads::is_unfit(cx),
         etcd_outdated: cx.memory.etcd.is_outdated(),
         by_hand: by_hand::applies(cx),
         forked: older_data::is_forked(cx),

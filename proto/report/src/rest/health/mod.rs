@@ -189,6 +189,8 @@ struct Member {
     /// The member is a standby that may receive reads: it has no `noloadbalance` tag, and has the
     /// lag and the replication state that the request asks for.
     replica: bool,
+    /// See [`has_wrong_data`].
+    wrong_data: bool,
     running: bool,
     /// The standby's role in synchronous replication; `None` while the keys in etcd are unknown.
     duty: Option<Duty>,
@@ -218,6 +220,7 @@ impl Member {
             primary: primary && open,
             standby_leader: standby_leader && open,
             replica,
+            wrong_data: has_wrong_data(published),
             running: shown_state(published) == PgState::Running.as_str(),
             duty: published
                 .view
@@ -232,7 +235,7 @@ impl Member {
 
     /// Whether the member is the leader and can serve reads. A leader that is still in recovery is judged as a standby.
     fn serves_reads(&self) -> bool {
-        self.primary || self.standby_leader || (self.leader && self.replica)
+        self.primary || (self.standby_leader && !self.wrong_data) || (self.leader && self.replica)
     }
 
     fn knows_cluster(&self) -> bool {
@@ -244,10 +247,13 @@ impl Member {
     }
 }
 
+/// Whether readers would see commits that the cluster has lost, or data that is no longer updated.
+fn has_wrong_data(published: &Published) -> bool {
+    published.unfit_for_reads || published.postgres.awaits_approval
+}
+
 fn replica_ok(published: &Published, role: PgRole, query: &Query) -> bool {
-    // This member has diverged WAL and awaits approval to discard it. Readers would see commits
-    // that the cluster has lost.
-    if published.postgres.awaits_approval {
+    if has_wrong_data(published) {
         return false;
     }
     let running = shown_state(published) == PgState::Running.as_str();
@@ -318,7 +324,7 @@ pub fn ready(published: &Published, query: &Query, now: MonoTime) -> bool {
     let Some(sample) = sample(published).filter(|_| published.state == PgState::Running) else {
         return false;
     };
-    if published.postgres.awaits_approval || replication_state(sample) != Some("streaming") {
+    if has_wrong_data(published) || replication_state(sample) != Some("streaming") {
         return false;
     }
     if published.view.is_none() && latest_end(published).is_none() {

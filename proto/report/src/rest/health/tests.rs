@@ -414,7 +414,7 @@ fn the_primary_check_waits_only_on_a_standby_about_to_be_promoted() {
 }
 
 #[test]
-fn a_standby_that_awaits_approval_gets_no_readers() {
+fn a_standby_with_wrong_data_gets_no_readers() {
     let listed = |mode: Value| standby(json!({"synchronous_mode": mode}), json!(null), LISTED);
     for (mut published, paths) in [
         (replica(), ["/replica", "/read-only", "/async"]),
@@ -427,13 +427,22 @@ fn a_standby_that_awaits_approval_gets_no_readers() {
             ["/replica", "/quorum", "/read-only-quorum"],
         ),
     ] {
-        for (waits, status) in [(false, 200), (true, 503)] {
+        for (waits, unfit, status) in [(N, N, 200), (Y, N, 503), (N, Y, 503)] {
+            published.unfit_for_reads = unfit;
             Arc::make_mut(&mut published.postgres).awaits_approval = waits;
             for path in paths {
                 assert_eq!(check(&published, path), status, "{path}");
             }
-            assert_eq!(ready(&published, &Query::parse(""), NOW), !waits);
+            assert_eq!(ready(&published, &Query::parse(""), NOW), status == 200);
             assert_eq!(check(&published, "/health"), 200);
         }
     }
+}
+
+#[test]
+fn a_diverged_standby_leader_still_leads_but_gets_no_readers() {
+    let mut published = standby_leader();
+    published.unfit_for_reads = true;
+    let paths = ["/standby-leader", "/read-only", "/read-only-sync"];
+    assert_eq!(paths.map(|path| check(&published, path)), [200, 503, 503]);
 }

@@ -13,6 +13,7 @@ pub mod heirs;
 pub mod older_data;
 pub mod outdated;
 pub mod peers;
+pub mod reads;
 pub mod release;
 pub mod remember;
 pub mod stalls;

@@ -19,6 +19,7 @@ mod own_wal;
 mod preparation;
 mod promotion;
 mod race;
+mod reads;
 mod rejoin;
 mod requests;
 mod role;
@@ -41,6 +42,7 @@ pub use own_wal::OwnWal;
 pub use preparation::{Checkpoints, Preparation};
 pub use promotion::{Candidacy, Promotion};
 pub use race::Race;
+pub use reads::Reads;
 pub use rejoin::{Rejoin, RewindState};
 pub use requests::{Asked, Requests};
 pub use role::Role;
@@ -167,6 +169,9 @@ pub struct Memory {
     /// Whether WAL arrives.
     #[serde(default)]
     pub stream: Stream,
+    /// Why this standby gets no readers.
+    #[serde(default, skip_serializing_if = "Reads::is_empty")]
+    pub reads: Reads,
     /// The state of a quorum failover from a leader that is suspected to be down.
     pub suspicion: Suspicion,
     /// Logical slots that are copied from the leader.
