@@ -3,7 +3,7 @@
 use super::connect::own_checkpoint;
 use super::connect::{self, lineage, same_number};
 use super::context::chain;
-use super::jobs::{bootstrap, cut_off, reload, stop};
+use super::jobs::{bootstrap, cut_off, reload, start, stop};
 use super::observe::receiver;
 use super::pgdata;
 use super::shared::FIRST_COMMITS;
@@ -68,6 +68,12 @@ pub(super) async fn configure(shared: Arc<Shared>, wanted: WantedConf) -> TaskRe
         .unwrap_or_default()
         .sync_names;
     shared.loaded(&state);
+    // A clone takes the last accepted values from these copies.
+    let config = shared.ctx.config();
+    let is_elsewhere = config.postgresql.config_dir != config.postgresql.data_dir;
+    if changed && is_elsewhere && matches!(shared.process_set(), ProcessSet::Alive(_)) {
+        tokio::spawn(start::save_config_copies(config));
+    }
     let replaced = |names: &String| !names.is_empty() && *names != names_before;
     if !standby && !names_before.is_empty() && state.sync_names.as_ref().is_some_and(replaced) {
         tokio::spawn(wake_waiting_commits(shared));

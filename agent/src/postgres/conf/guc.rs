@@ -3,14 +3,14 @@
 //! The agent has no table of parameters. `postgres -C` with a configuration file checks names, types, ranges,
 //! enumerations and the syntax of `synchronous_standby_names`. That takes about 10 ms, touches no data directory, and
 //! uses the version that will read the real file. Its errors name the parameter and the limits, so the value is removed
-//! or clamped, and the check is repeated.
+//! or clamped, and the check is repeated. A parameter that had an accepted value before keeps that value instead (S12).
 //!
 //! The file is anonymous, because values may be secrets that must not appear on disk or in the process list.
 
 pub use super::units::{Setting, human, parse_bool, parse_int};
 
-use super::escape;
-use crate::postgres::context::{PgContext, ProgramError, SHORT_PROGRAM_LIMIT};
+use super::{ConfError, earlier, escape};
+use crate::postgres::context::{Checked, PgContext, ProgramError, SHORT_PROGRAM_LIMIT};
 use garden_config::RECOVERY;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,6 +19,12 @@ use std::io::{self, Write as _};
 
 /// These parameters are set on the command line and never written to the file.
 const NEVER_WRITTEN: [&str; 2] = ["config_file", "data_directory"];
+
+/// In a configuration file these words name other files, whose errors would make PostgreSQL ignore every reload.
+const DIRECTIVES: [&str; 3] = ["include", "include_dir", "include_if_exists"];
+
+/// The longest value of a parameter in [`SPEECH`]. Linux limits one argument of a program to 128 KiB.
+const ARGUMENT_BYTES_MAX: usize = 100_000;
 
 /// Parameters that change the format of error messages, with the value that [`Complaint`] can
 /// parse. On the command line, the configured value is followed by the value listed here, so the
@@ -36,27 +42,59 @@ pub fn is_recovery_setting(name: &str) -> bool {
     RECOVERY.contains(&name)
 }
 
-/// The valid settings, and a warning for each invalid one.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Checked {
-    settings: BTreeMap<String, String>,
-    warnings: Vec<String>,
-}
-
-/// Validates the settings with `postgres -C`, and logs those that are removed or clamped. The last result is cached.
+/// Validates the settings with `postgres -C`, and logs those that are kept, removed or clamped. The last verdict is cached.
+///
+/// The worst case of keeping a value: a member that has never had a valid one in its role keeps that of its previous
+/// role, or of the source of its clone. `doctor` fails until the value is corrected.
 pub async fn check(
     ctx: &PgContext,
     settings: BTreeMap<String, String>,
-) -> Result<BTreeMap<String, String>, ProgramError> {
-    if let Some(known) = ctx.judged(&settings) {
-        return Ok(known);
+) -> Result<BTreeMap<String, String>, ConfError> {
+    let known = ctx.judged(&settings);
+    let is_new = known.is_none();
+    let mut checked = match known {
+        Some(known) => known,
+        None => judge(ctx, settings.clone()).await?,
+    };
+    let kept = last_accepted(ctx, &checked.invalid).await?;
+    if is_new {
+        for warning in &checked.warnings {
+            tracing::warn!("{warning}");
+        }
+        for (name, warning) in &checked.invalid {
+            match kept.contains_key(name) {
+                true => tracing::error!(
+                    "the new value of parameter={name} is invalid; the last accepted value stays in force"
+                ),
+                false => tracing::warn!("{warning}"),
+            }
+        }
+        ctx.remember_judged(settings, checked.clone());
     }
-    let checked = judge(ctx, settings.clone()).await?;
-    for warning in &checked.warnings {
-        tracing::warn!("{warning}");
-    }
-    ctx.remember_judged(settings, checked.settings.clone());
+    checked.settings.extend(kept);
     Ok(checked.settings)
+}
+
+/// The earlier values of the `invalid` parameters. They are validated again, because another version of PostgreSQL may
+/// have accepted them.
+async fn last_accepted(
+    ctx: &PgContext,
+    invalid: &BTreeMap<String, String>,
+) -> Result<BTreeMap<String, String>, ConfError> {
+    if invalid.is_empty() {
+        return Ok(BTreeMap::new());
+    }
+    let mut values = earlier::read(ctx).await?;
+    values.retain(|name, _| invalid.contains_key(name));
+    if values.is_empty() {
+        return Ok(values);
+    }
+    Ok(judge(ctx, values).await?.settings)
+}
+
+/// The configured parameters whose values PostgreSQL rejected in the last validation.
+pub fn invalid_values(ctx: &PgContext) -> Vec<String> {
+    ctx.invalid_values()
 }
 
 /// The configured parameters that PostgreSQL rejected in the last validation.
@@ -66,46 +104,74 @@ pub fn left_out(ctx: &PgContext) -> Vec<String> {
     names
 }
 
-/// Runs `postgres -C` until it accepts the settings, at most once per setting plus once.
+/// Runs `postgres -C` until it accepts the settings, at most twice per setting plus once.
 async fn judge(
     ctx: &PgContext,
     settings: BTreeMap<String, String>,
 ) -> Result<Checked, ProgramError> {
     let mut checked = Checked {
         settings,
-        warnings: Vec::new(),
+        ..Checked::default()
     };
     checked
         .settings
         .retain(|name, _| !NEVER_WRITTEN.contains(&name.as_str()));
     checked.remove_unwritable();
     let mut clamped = BTreeSet::new();
-    for _ in 0..=checked.settings.len() {
-        let complaints = ask(ctx, &checked.settings).await?;
+    for _ in 0..=2 * checked.settings.len() {
+        let Some(complaints) = ask(ctx, &checked.settings, usize::MAX).await? else {
+            break;
+        };
         let mut understood = false;
         for complaint in &complaints {
             understood |= checked.apply(complaint, &mut clamped);
         }
         if !understood {
-            // There is no error, or the error concerns none of these settings and the real start will report it.
-            break;
+            // Without a culprit, the error concerns none of these settings, and the real start will report it.
+            let Some(name) = culprit(ctx, &checked.settings).await? else {
+                break;
+            };
+            checked.apply(&Complaint::Invalid(name), &mut clamped);
         }
     }
     Ok(checked)
 }
 
-/// Runs `postgres -C` once and returns its errors. Unknown names hide errors in values, so the next run may find more.
+/// Finds by bisection the first setting that makes `postgres -C` fail with an error that names no parameter. Left in the
+/// file, it could make PostgreSQL ignore every reload, also that of a promotion.
+async fn culprit(
+    ctx: &PgContext,
+    settings: &BTreeMap<String, String>,
+) -> Result<Option<String>, ProgramError> {
+    let fails = |count: usize| ask(ctx, settings, count);
+    let (mut good, mut bad) = (0, settings.len());
+    if fails(good).await?.is_some() || fails(bad).await?.is_none() {
+        return Ok(None);
+    }
+    while bad - good > 1 {
+        let middle = good.midpoint(bad);
+        match fails(middle).await? {
+            Some(_) => bad = middle,
+            None => good = middle,
+        }
+    }
+    Ok(settings.keys().nth(good).cloned())
+}
+
+/// Runs `postgres -C` once with the first `count` settings, and returns its errors if it fails. Unknown names hide errors
+/// in values, so the next run may find more.
 async fn ask(
     ctx: &PgContext,
     settings: &BTreeMap<String, String>,
-) -> Result<Vec<Complaint>, ProgramError> {
+    count: usize,
+) -> Result<Option<Vec<Complaint>>, ProgramError> {
     // `postgres` runs as root only if `-C` comes first. `-D /` is used because `/` has no `postgresql.auto.conf`.
     let mut args: Vec<String> = ["-C", "data_directory", "-D", "/", "-c"]
         .map(str::to_owned)
         .into();
     args.push(String::from("config_file=/proc/self/fd/0"));
     let mut text = String::new();
-    for (name, value) in settings {
+    for (name, value) in settings.iter().take(count) {
         match SPEECH.iter().find(|(speech, _)| speech == name) {
             Some((_, plain)) => {
                 for value in [value.as_str(), plain] {
@@ -124,13 +190,10 @@ async fn ask(
         .run_with_input("postgres", &args, file.into(), SHORT_PROGRAM_LIMIT)
         .await?;
     if printed.status.success() {
-        return Ok(Vec::new());
+        return Ok(None);
     }
-    Ok(printed
-        .stderr
-        .lines()
-        .filter_map(Complaint::parse)
-        .collect())
+    let lines = printed.stderr.lines();
+    Ok(Some(lines.filter_map(Complaint::parse).collect()))
 }
 
 /// An anonymous file in memory. Unlike a pipe, it can be opened repeatedly through `/proc/self/fd`, as PostgreSQL does.
@@ -200,30 +263,34 @@ fn is_writable(name: &str) -> bool {
         word.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_' || !c.is_ascii())
             && word
                 .chars()
-                .all(|c| c.is_ascii_alphanumeric() || c == '_' || c == '$' || !c.is_ascii())
+                .all(|c| c.is_ascii_alphanumeric() || c == '_' || !c.is_ascii())
     };
     match name.split_once('.') {
         Some((class, name)) => word(class) && word(name),
-        None => word(name),
+        None => word(name) && !DIRECTIVES.contains(&name),
     }
 }
 
 impl Checked {
     /// Removes settings that would cause a syntax error in the file, or be truncated at a NUL character.
     fn remove_unwritable(&mut self) {
-        let Self { settings, warnings } = self;
-        settings.retain(|name, value| {
-            let cut = value.contains('\0');
-            if cut {
-                warnings.push(format!(
-                    "Removing parameter={name} from the config: its value has a NUL character"
-                ));
-            } else if !is_writable(name) {
-                warnings.push(format!(
+        self.settings.retain(|name, value| {
+            let is_argument = SPEECH.iter().any(|(speech, _)| speech == name);
+            let why = if value.contains('\0') {
+                "has a NUL character"
+            } else if is_argument && value.len() > ARGUMENT_BYTES_MAX {
+                "is too long"
+            } else if is_writable(name) {
+                return true;
+            } else {
+                self.warnings.push(format!(
                     "Removing unexpected parameter={name} value={value} from the config"
                 ));
-            }
-            !cut && is_writable(name)
+                return false;
+            };
+            let warning = format!("Removing parameter={name} from the config: its value {why}");
+            self.invalid.insert(name.clone(), warning);
+            false
         });
     }
 
@@ -268,7 +335,10 @@ impl Checked {
                 format!("Removing parameter={key} from the config due to the invalid value={old}")
             }
         };
-        self.warnings.push(warning);
+        match complaint {
+            Complaint::Unknown(_) => self.warnings.push(warning),
+            _ => drop(self.invalid.insert(key, warning)),
+        }
         true
     }
 }
@@ -282,10 +352,11 @@ mod tests {
     fn complain(name: &str, value: &str, line: &str, expected: &Expect) {
         let mut checked = Checked {
             settings: BTreeMap::from([(name.to_owned(), value.to_owned())]),
-            warnings: Vec::new(),
+            ..Checked::default()
         };
         let complaint = Complaint::parse(line).expect("understood");
         assert!(checked.apply(&complaint, &mut BTreeSet::new()));
+        checked.warnings.extend(checked.invalid.into_values());
         expected.assert_debug_eq(&(checked.settings, checked.warnings));
     }
 

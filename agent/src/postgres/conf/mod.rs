@@ -3,6 +3,7 @@
 //! [`settings`] computes the parameters for a role, [`guc`] validates them, `text` formats them, and [`hba`] produces
 //! the access rules. Nothing here reloads PostgreSQL.
 
+mod earlier;
 pub mod guc;
 pub mod hba;
 pub mod settings;
@@ -32,6 +33,9 @@ use tracing::{info, warn};
 
 /// How long writing the files may take before the disk counts as hung; each of them is synced.
 const WRITE_LIMIT: Duration = Duration::from_secs(30);
+
+/// The only configured recovery setting of a standby whose value can be invalid. It is validated with the parameters.
+const APPLY_DELAY: &str = "recovery_min_apply_delay";
 
 /// The role and replication state for which the configuration is written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -142,7 +146,7 @@ fn at(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> ConfErr
 pub async fn write(ctx: &PgContext, state: &ConfState) -> Result<Written, ConfError> {
     let config = ctx.config();
     let version = ctx.major_version().await?;
-    let server = checked_settings(ctx, &config, state).await?;
+    let mut server = checked_settings(ctx, &config, state).await?;
     let follows = state.standby && !state.cut_off && state.custom_recovery.is_none();
     let conninfo = match &state.upstream {
         upstream if follows && upstream.streams() && !same_number::withhold(ctx, upstream) => {
@@ -150,7 +154,10 @@ pub async fn write(ctx: &PgContext, state: &ConfState) -> Result<Written, ConfEr
         }
         _ => None,
     };
-    let recovery = settings::recovery_settings(&config, &ctx.cluster(), state, conninfo, version);
+    let mut recovery =
+        settings::recovery_settings(&config, &ctx.cluster(), state, conninfo, version);
+    recovery.remove(APPLY_DELAY);
+    recovery.extend(server.remove_entry(APPLY_DELAY));
     let state = state.clone();
     let manages_names = state.sync_names.is_some()
         && ctx.cluster().is_synchronous()
@@ -174,6 +181,8 @@ async fn checked_settings(
 ) -> Result<Settings, ConfError> {
     let version = ctx.major_version().await?;
     let mut wanted = settings::server_settings(config, &ctx.cluster(), state, version);
+    let mut recovery = settings::recovery_settings(config, &ctx.cluster(), state, None, version);
+    wanted.extend(recovery.remove_entry(APPLY_DELAY));
     // The agent's own `synchronous_standby_names` is not validated: it changes at every promotion, which would then
     // wait for `postgres -C`.
     let chosen = state

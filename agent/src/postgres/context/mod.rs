@@ -177,8 +177,18 @@ impl LastFailure {
 struct Cache {
     /// Program and its major version.
     version: Option<(PathBuf, u32)>,
-    /// The last input and output of [`super::conf::guc::check`].
-    judged: Option<(BTreeMap<String, String>, BTreeMap<String, String>)>,
+    /// The last settings that [`super::conf::guc::check`] was given, and PostgreSQL's verdict.
+    judged: Option<(BTreeMap<String, String>, Checked)>,
+}
+
+/// The valid settings, and a warning for each invalid one.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Checked {
+    pub(super) settings: BTreeMap<String, String>,
+    /// The warnings about unknown names.
+    pub(super) warnings: Vec<String>,
+    /// The parameters whose values were removed or clamped, each with its warning.
+    pub(super) invalid: BTreeMap<String, String>,
 }
 
 impl PgContext {
@@ -262,10 +272,7 @@ impl PgContext {
     }
 
     /// The cached result of validating these settings.
-    pub(super) fn judged(
-        &self,
-        given: &BTreeMap<String, String>,
-    ) -> Option<BTreeMap<String, String>> {
+    pub(super) fn judged(&self, given: &BTreeMap<String, String>) -> Option<Checked> {
         let cache = self.cache.lock().ok()?;
         cache
             .judged
@@ -279,18 +286,24 @@ impl PgContext {
         let cache = self.cache.lock().ok();
         let judged = cache.as_ref().and_then(|cache| cache.judged.as_ref());
         let removed = judged.map(|(given, good)| {
-            let names = given.keys().filter(|name| !good.contains_key(*name));
+            let names = given
+                .keys()
+                .filter(|name| !good.settings.contains_key(*name));
             names.cloned().collect()
         });
         removed.unwrap_or_default()
     }
 
+    /// The parameters whose values the last validation rejected.
+    pub(super) fn invalid_values(&self) -> Vec<String> {
+        let cache = self.cache.lock().ok();
+        let judged = cache.as_ref().and_then(|cache| cache.judged.as_ref());
+        let names = judged.into_iter().flat_map(|(_, good)| good.invalid.keys());
+        names.cloned().collect()
+    }
+
     /// Caches the result of a validation.
-    pub(super) fn remember_judged(
-        &self,
-        given: BTreeMap<String, String>,
-        good: BTreeMap<String, String>,
-    ) {
+    pub(super) fn remember_judged(&self, given: BTreeMap<String, String>, good: Checked) {
         if let Ok(mut cache) = self.cache.lock() {
             cache.judged = Some((given, good));
         }

@@ -119,7 +119,7 @@ async fn start_postmaster(
     job.shared.course.send_replace(state.timeline);
     tracing::info!(pid, standby = state.standby, "postmaster started");
     let end = wait_accepting(job, pid, &command, timeout).await?;
-    save_config_copies(job).await;
+    save_config_copies(job.ctx().config()).await;
     if !state.standby {
         gaps::fill(&job.shared);
     }
@@ -127,8 +127,7 @@ async fn start_postmaster(
 }
 
 /// Copies the configuration files into the data directory, so that clones of this member receive them.
-async fn save_config_copies(job: &JobCx) {
-    let config = job.ctx().config();
+pub(crate) async fn save_config_copies(config: std::sync::Arc<garden_config::AgentConfig>) {
     let work = move || {
         let pg = &config.postgresql;
         super::config_copies::save_config_copies(&pg.data_dir, &pg.config_dir, &pg.config_base_name)
