@@ -64,6 +64,9 @@ pub enum ConfigError {
         /// A description of the valid values.
         expected: String,
     },
+    /// `bootstrap.dcs` is too large to become `/config`.
+    #[error("bootstrap.dcs: {0}")]
+    Limit(crate::limits::Excess),
     /// A section of something that this agent does not support.
     #[error("{origin}: section {key}: {why}")]
     Unsupported {

@@ -10,6 +10,7 @@
 //! This crate does not read from etcd, write PostgreSQL's configuration files or make failover decisions. The dynamic
 //! settings that those decisions use are in [`proto::config`]. Only [`validate`] opens connections or runs programs.
 
+pub mod accepted;
 pub mod cache;
 pub mod characters;
 pub mod dynamic;
@@ -21,6 +22,7 @@ pub mod generate;
 pub mod keys;
 mod known;
 pub mod layout;
+pub mod limits;
 mod local;
 pub mod merge;
 mod origins;

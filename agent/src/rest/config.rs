@@ -5,7 +5,7 @@ use super::extract::Body;
 use super::shared::Shared;
 use axum::extract::State;
 use garden_config::merge::{patch as merge, same_map};
-use garden_config::rules;
+use garden_config::{limits, rules};
 use garden_report::rest::json::to_text;
 use proto::dcs::txn::TxnOutcome;
 use proto::dcs::{ClusterView, Compare, ConfigRecord, Key, Op, Txn};
@@ -17,6 +17,16 @@ const NOTHING_TO_MERGE_INTO: &str = "there is no configuration in etcd to merge 
 
 fn stored(document: &Map<String, Value>) -> Op {
     Op::put(Key::Config, Value::Object(document.clone()).to_string())
+}
+
+fn refusal(before: &Map<String, Value>, after: &Map<String, Value>) -> Option<String> {
+    let excess = limits::refusal(before, after).map(|excess| excess.to_string());
+    excess.or_else(|| rules::refusal(before, after))
+}
+
+/// The response to a write whose outcome is unknown, with etcd's error.
+fn unconfirmed(code: u16, why: &str) -> Answer {
+    Answer::page_because(code, format!("etcd has not confirmed the change: {why}"))
 }
 
 /// Merges the changes into the dynamic configuration in etcd. The result is stored only if the
@@ -35,18 +45,16 @@ pub(super) async fn patch(State(shared): State<Arc<Shared>>, Body(changes): Body
     };
     let before = document.clone();
     if merge(&mut document, &changes) {
-        if let Some(why) = rules::refusal(&before, &document) {
+        if let Some(why) = refusal(&before, &document) {
             return Answer::text(400, why);
         }
         let when = vec![Compare::Unchanged(Key::Config, modified)];
         let txn = Txn::when(when, vec![stored(&document)]);
-        if !matches!(
-            shared.state.etcd.commit(&txn, limit).await,
-            TxnOutcome::Committed(_)
-        ) {
-            return Answer::page(409);
+        match shared.state.etcd.commit(&txn, limit).await {
+            TxnOutcome::Committed(_) => shared.wake(),
+            TxnOutcome::Refused | TxnOutcome::LeaseGone => return Answer::page(409),
+            TxnOutcome::Unknown(why) => return unconfirmed(503, &why),
         }
-        shared.wake();
     }
     Answer::json(200, to_text(&document))
 }
@@ -59,16 +67,15 @@ pub(super) async fn put(State(shared): State<Arc<Shared>>, Body(document): Body)
     };
     let view = ClusterView::read(&snapshot);
     let old = view.config.document();
-    if let Some(why) = rules::refusal(old.unwrap_or(&Map::new()), &document) {
+    if let Some(why) = refusal(old.unwrap_or(&Map::new()), &document) {
         return Answer::text(400, why);
     }
     if !old.is_some_and(|old| same_map(old, &document)) {
         let txn = Txn::always(vec![stored(&document)]);
-        if !matches!(
-            shared.state.etcd.commit(&txn, limit).await,
-            TxnOutcome::Committed(_)
-        ) {
-            return Answer::page(502);
+        match shared.state.etcd.commit(&txn, limit).await {
+            TxnOutcome::Committed(_) => {}
+            TxnOutcome::Refused | TxnOutcome::LeaseGone => return Answer::page(502),
+            TxnOutcome::Unknown(why) => return unconfirmed(502, &why),
         }
     }
     Answer::json(200, to_text(&document))

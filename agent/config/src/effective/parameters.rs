@@ -209,9 +209,7 @@ pub fn invalid_controlled(document: &Map<String, Value>) -> BTreeMap<&'static st
             Rule::Megabytes(least) => format!("a size of at least {least}MB"),
         };
         let text = python_text(value);
-        let sentence = format!(
-            "postgresql.parameters.{name} is {text}, but must be {expected}; the default applies instead"
-        );
+        let sentence = format!("postgresql.parameters.{name} is {text}, but must be {expected}");
         check(rule, value).is_none().then_some((name, sentence))
     };
     CONTROLLED.iter().filter_map(invalid).collect()

@@ -193,6 +193,9 @@ impl Checker<'_> {
         let Some(Value::Object(dcs)) = dynamic::at(doc, &["bootstrap", "dcs"]) else {
             return;
         };
+        if let Some(excess) = crate::limits::excess(dcs) {
+            self.object(format!("bootstrap.dcs: {excess}"));
+        }
         for unknown in dynamic::unknown(dcs) {
             self.found.remarks.push(format!("bootstrap.dcs: {unknown}"));
         }

@@ -102,6 +102,7 @@ fn plan(scope: &str, from: &Keys, to: &Keys) -> CtlResult<Keys> {
     }
     let config = from.get(&Key::Config).map(String::as_str).unwrap_or("{}");
     let document: Map<String, Value> = serde_json::from_str(config).unwrap_or_default();
+    super::edit::within_limits(garden_config::limits::excess(&document))?;
     if !proto::config::ClusterConfig::parse(&document).pause {
         return says(
             format!("{scope} is not paused, so there could be two leaders after the copy"),

@@ -9,6 +9,7 @@ use crate::output::console::{confirm, note};
 use crate::output::diff;
 use crate::output::terminal::{Screen, Tone};
 use crate::say;
+use garden_config::limits::{self, Excess, Limit};
 use garden_config::{characters, dynamic, merge, rules, value, yaml};
 use proto::config::ClusterConfig;
 use proto::dcs::{Compare, Key, Op, Txn};
@@ -42,6 +43,7 @@ pub async fn edit(session: &Session, args: EditConfig) -> CtlResult<()> {
     } else {
         edited(&cluster, &before)?
     };
+    within_limits(limits::refusal(&before, &after))?;
     let texts = [&before, &after].map(|map| config_text(&Value::Object(map.clone())));
     let [before_text, after_text] = &texts;
     if before_text == after_text {
@@ -80,6 +82,17 @@ pub async fn edit(session: &Session, args: EditConfig) -> CtlResult<()> {
     say!("Configuration changed");
     crate::keys::overridden::report(session, &cluster, &before, &after).await;
     Ok(())
+}
+
+/// Fails if a change would exceed a limit of the dynamic configuration.
+pub fn within_limits(excess: Option<Excess>) -> CtlResult<()> {
+    match excess {
+        None => Ok(()),
+        Some(excess) => says(
+            excess.to_string(),
+            "the configuration was not changed. No option lifts this limit; large settings belong in the members' files",
+        ),
+    }
 }
 
 /// Refuses new invalid values unless `insists` (`--force`) is set, and warns of other new mistakes. Existing mistakes
@@ -165,6 +178,8 @@ fn changed(before: &Map<String, Value>, args: &EditConfig) -> CtlResult<Map<Stri
             return says(format!("Invalid parameter setting {given}"), SETTING);
         };
         let path = merge::split_path(path.trim());
+        // `merge::set` recurses once for each level.
+        within_limits(Limit::Depth.check(path.len()))?;
         let is_parameter = matches!(path.as_slice(), ["postgresql", "parameters", _]);
         let value = match yaml::from_str(text) {
             // Values such as `%m [%p] ` are usual in PostgreSQL, and no parameter is a mapping.
@@ -182,17 +197,23 @@ fn read_document(file: &str) -> CtlResult<Map<String, Value>> {
         what: format!("failed to read {file}"),
         source,
     };
-    let mut text = String::new();
-    match file {
-        "-" => io::stdin()
-            .lock()
-            .take(INPUT_BYTES_MAX)
-            .read_to_string(&mut text),
-        path => std::fs::File::open(path)
-            .and_then(|opened| opened.take(INPUT_BYTES_MAX).read_to_string(&mut text)),
+    let text = match file {
+        "-" => read_text(io::stdin().lock()),
+        path => std::fs::File::open(path).and_then(read_text),
+    };
+    parse_document(&text.map_err(failed)?, file)
+}
+
+fn read_text(input: impl Read) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    input.take(INPUT_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > INPUT_BYTES_MAX {
+        return Err(io::Error::other(format!(
+            "it exceeds the input size limit of {} MiB; nothing was changed",
+            INPUT_BYTES_MAX >> 20
+        )));
     }
-    .map_err(failed)?;
-    parse_document(&text, file)
+    String::from_utf8(bytes).map_err(io::Error::other)
 }
 
 fn parse_document(text: &str, origin: &str) -> CtlResult<Map<String, Value>> {
@@ -227,7 +248,8 @@ fn edited(cluster: &Cluster, before: &Map<String, Value>) -> CtlResult<Map<Strin
             "nothing was changed; set EDITOR to use another editor",
         );
     }
-    let text = std::fs::read_to_string(&file.0).map_err(|source| CtlError::Io {
+    let text = std::fs::File::open(&file.0).and_then(read_text);
+    let text = text.map_err(|source| CtlError::Io {
         what: format!("failed to read {}", file.0.display()),
         source,
     })?;

@@ -98,10 +98,12 @@ pub async fn write_under(
     changes: &[(&str, Value)],
 ) -> CtlResult<()> {
     let config = &cluster.view.config;
-    if let Some((mut document, modified)) = config.document().cloned().zip(config.modified()) {
+    if let Some((before, modified)) = config.document().zip(config.modified()) {
+        let mut document = before.clone();
         for (key, value) in changes {
             garden_config::merge::set(&mut document, &[key], value.clone());
         }
+        crate::keys::edit::within_limits(garden_config::limits::refusal(before, &document))?;
         let put = Op::put(Key::Config, Value::Object(document).to_string());
         let mut txn = Txn::when(vec![Compare::Unchanged(Key::Config, modified)], vec![put]);
         txn.when
