@@ -12,6 +12,7 @@
 //! so one cycle takes well under a millisecond (L9), and the lease renewal thread can detect from
 //! the cycles that the loop is alive.
 
+mod addresses;
 mod contact;
 mod dispatch;
 mod observe;
@@ -20,6 +21,7 @@ mod parking;
 mod publish;
 mod remembered;
 mod requests;
+mod restored_config;
 mod settings;
 mod shutdown;
 mod standby_slots;
@@ -188,6 +190,9 @@ struct Member {
 
     /// What etcd's v2 store contains of this cluster.
     old_store: old_store::Poller,
+    /// Whether the configured addresses are one etcd cluster.
+    addresses: addresses::Comparer,
+    past: restored_config::Past,
     trust: Trust,
     /// An etcd outage was logged, and its end has not been logged yet.
     etcd_logged_away: bool,
@@ -259,6 +264,7 @@ impl Member {
             Event::Guardian(event) => self.guardian_event(event),
             Event::Postgres(event) => {
                 if let PgEvent::JobEnded(finished) = &event {
+                    self.learn_from_clone(finished);
                     self.store_dynamic_after(finished);
                     self.observation.note_files_after(&finished.job);
                 }
@@ -278,6 +284,7 @@ impl Member {
         self.note_remembered();
         self.standby_slots_may_have_changed();
         self.observation.dcs.old_store = self.old_store.latest(self.observation.dcs.view.as_ref());
+        self.observation.dcs.addresses = self.addresses.latest(self.observation.dcs.view.as_ref());
         let (decision, memory) =
             proto::core::decide(&self.observation, &self.memory, &self.settings);
         self.record(&decision);

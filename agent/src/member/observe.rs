@@ -117,7 +117,7 @@ impl Member {
         let orders = self.holder.adopt(&mut self.observation, &self.settings.me);
         self.lease_as_ordered(orders);
         self.last_seen = clock::wall();
-        self.dynamic_may_have_changed();
+        self.config_was_read();
     }
 
     pub(super) fn guardian_event(&mut self, event: GuardianEvent) {

@@ -2,13 +2,13 @@
 
 use super::Member;
 use crate::postgres::observe::waits;
+use garden_config::accepted::{accepted, changed_keys};
 use garden_config::{AgentConfig, ConfigError, LocalConfig, WatchdogMode, dynamic};
 use proto::config::{ClusterConfig, Settings};
 use proto::core::seen::{Finished, Job, JobEnd};
 use proto::ids::MemberName;
 use proto::version::PATRONI_VERSION;
 use serde_json::{Map, Value};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The effective result of the local and the dynamic configuration.
@@ -67,20 +67,6 @@ pub(super) fn meaning(
     })
 }
 
-/// The keys that were added, removed or changed, as `edit-config --set` spells them. Without values, which may be passwords.
-fn changed_keys(old: &Map<String, Value>, new: &Map<String, Value>) -> Vec<String> {
-    let keys: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
-    let below = |key: &String| match (old.get(key), new.get(key)) {
-        (old, new) if old == new => Vec::new(),
-        (Some(Value::Object(old)), Some(Value::Object(new))) => {
-            let inner = changed_keys(old, new).into_iter();
-            inner.map(|inner| format!("{key}.{inner}")).collect()
-        }
-        _ => vec![key.clone()],
-    };
-    keys.into_iter().flat_map(below).collect()
-}
-
 /// The keys that differ, of those that the agent reads only when it starts.
 fn need_restart(started: &AgentConfig, new: &AgentConfig) -> Vec<&'static str> {
     let (old_etcd, etcd) = (&started.etcd, &new.etcd);
@@ -132,7 +118,7 @@ impl Member {
         if *document == self.settings.dynamic {
             return;
         }
-        let (usable, problems) = dynamic::usable(document, &self.settings.dynamic);
+        let (usable, problems) = accepted(document, &self.settings.dynamic);
         let is_new = self.refused_dynamic.as_ref() != Some(document);
         if is_new {
             self.refused_dynamic = Some(document.clone());
@@ -186,6 +172,10 @@ impl Member {
             tracing::error!("the configuration was not reloaded: {why}");
         }
         self.not_reloaded.send_replace(refused);
+        // The old files may have been the reason why `/config` could not be used.
+        if self.observation.dcs.outdated_config.is_none() {
+            self.dynamic_may_have_changed();
+        }
         crate::systemd::ready();
     }
 
@@ -215,7 +205,7 @@ impl Member {
         Ok(())
     }
 
-    fn apply(&mut self, meaning: Meaning, reload: bool) {
+    pub(super) fn apply(&mut self, meaning: Meaning, reload: bool) {
         let Meaning {
             mut config,
             settings,
@@ -261,22 +251,5 @@ impl Member {
             self.postgres.save_dynamic(settings.dynamic.clone());
         }
         self.settings = Arc::new(settings);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::json;
-
-    #[test]
-    fn a_configuration_change_lists_the_changed_keys() {
-        let map = |value: Value| value.as_object().cloned().expect("a map");
-        let old = json!({"ttl": 30, "pause": true, "postgresql": {"parameters": {"a": 1, "b": 1}}});
-        let new = json!({"ttl": 30, "slots": {}, "postgresql": {"parameters": {"a": 1, "b": 2}}});
-        assert_eq!(
-            changed_keys(&map(old), &map(new)),
-            ["pause", "postgresql.parameters.b", "slots"]
-        );
     }
 }

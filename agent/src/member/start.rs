@@ -1,6 +1,8 @@
 //! Starts the agent: connects to etcd and the guardian, starts the REST API, and runs the HA loop.
 
+use super::addresses::Comparer;
 use super::contact::Contact;
+use super::restored_config::Past;
 use super::settings::{Meaning, meaning};
 use super::state_log::StateLog;
 use super::tenure::Deadlines;
@@ -18,7 +20,8 @@ use crate::rest::{RestError, RestHandle, RestRequest, RestState};
 use garden_client::etcd::EtcdError;
 use garden_client::etcd::old_store::OldStoreError;
 use garden_client::tls::TlsError;
-use garden_config::{AgentConfig, Loader, LocalConfig};
+use garden_config::accepted::accepted;
+use garden_config::{AgentConfig, Loader, LocalConfig, limits};
 use garden_guardian::directory::IN_USE;
 use garden_report::rest::Published;
 use proto::core::decision::LeaseGoal;
@@ -202,7 +205,18 @@ async fn serve(state: RestState) -> Result<RestHandle, RestError> {
 /// the data directory, or from `bootstrap.dcs` if there is no copy.
 fn first_meaning(local: &LocalConfig) -> Result<Meaning, garden_config::ConfigError> {
     let cached = local.data_dir().and_then(|dir| pgdata::read_dynamic(&dir));
-    let dynamic: Map<String, Value> = cached.or_else(|| local.bootstrap_dcs()).unwrap_or_default();
+    let dynamic: Map<String, Value> = match cached {
+        // Patroni and older agents store their copy without a check of the limits.
+        Some(cached) if limits::excess(&cached).is_some() => accepted(&cached, &Map::new()).0,
+        Some(cached) => cached,
+        None => {
+            let initial = local.bootstrap_dcs().unwrap_or_default();
+            if let Some(excess) = limits::excess(&initial) {
+                return Err(garden_config::ConfigError::Limit(excess));
+            }
+            initial
+        }
+    };
     let meaning = meaning(local, &dynamic, 1)?;
     for note in &meaning.notes {
         tracing::warn!("{note}");
@@ -277,11 +291,7 @@ struct Channels {
 }
 
 fn assemble(parts: Parts) -> (Member, Channels) {
-    let Meaning {
-        config,
-        settings,
-        notes,
-    } = parts.first;
+    let (config, settings) = (parts.first.config, parts.first.settings);
     let journal = Journal::open(&config.postgresql.data_dir, settings.me.as_str());
     let watchdog = crate::watchdog::Watchdog::new(config.watchdog.clone());
     let (cluster, cluster_reader) = watch::channel(Arc::new(settings.cluster.clone()));
@@ -297,6 +307,8 @@ fn assemble(parts: Parts) -> (Member, Channels) {
     let (done, done_events) = mpsc::channel(DONE_MAX);
     let deadlines = Deadlines::connect(&parts.etcd, &parts.guardian, cluster.subscribe());
     let member = Member {
+        addresses: Comparer::spawn(parts.etcd.client().clone()),
+        past: Past::open(&context.data_dir(), &settings.dynamic),
         observation: Observation::default(),
         memory: Memory::at_start(clock::now()),
         settings,
@@ -328,7 +340,7 @@ fn assemble(parts: Parts) -> (Member, Channels) {
         not_reloaded: watch::Sender::new(None),
         started_with,
         refused_dynamic: None,
-        noted: notes.into_iter().collect::<BTreeSet<_>>(),
+        noted: BTreeSet::from_iter(parts.first.notes),
         state_log: StateLog::default(),
         silence: Default::default(),
         context,

@@ -52,9 +52,22 @@ pub async fn problems(ctx: &PgContext) -> Vec<Problem> {
         Vec::from_iter,
     ));
     found.extend(rewind);
+    found.extend(previous_configuration(ctx).await);
     found.extend(libraries.ok().flatten());
     found.extend(example_passwords(&ctx.config()));
     found
+}
+
+/// Finds the configuration that was saved when an etcd with lower revisions replaced it.
+async fn previous_configuration(ctx: &PgContext) -> Option<Problem> {
+    let name = crate::postgres::pgdata::config_versions::PREVIOUS_FILE;
+    let path = ctx.data_dir().join(name);
+    let text = format!(
+        "the dynamic configuration may have come from a backup of etcd. The previous one is {name} in the data \
+         directory: `gardenctl edit-config --replace FILE` shows the differences and offers to undo them. Then delete the file"
+    );
+    let exists = disk::on_disk(move || path.exists()).await?;
+    exists.then(|| Problem::new(Topic::Setting, text))
 }
 
 /// Finds `shared_preload_libraries` that are not installed. Checks all roles, because a failover changes the role.

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 /// Rules that no schedule can reach.
 const OUT_OF_THE_WORLD: &[(&str, &str)] = &[
+    ("etcd-split", "the world has one etcd"),
     ("wait-v2", "the world has no v2 store"),
     ("lives-in-v2", "the world has no v2 store"),
 ];

@@ -66,3 +66,21 @@ fn a_migrated_standby_does_not_lead_while_the_leader_is_in_the_v2_store() {
     let led = scene("node2", json!({}), json!({})).with(led_by(Some("node1")));
     assert_eq!(rule(&led), "following");
 }
+
+#[test]
+fn no_cluster_is_created_until_the_addresses_are_known_to_be_one_etcd() {
+    use proto::core::seen::EtcdAddresses::{One, Split, Uncompared};
+    let addresses = String::from("a has other keys than b");
+    for (found, expected, claims) in [
+        (One, "bootstrap-race", true),
+        (Uncompared, "bootstrap-race", false),
+        (Split { addresses }, "etcd-split", false),
+    ] {
+        let mut scene = newcomer();
+        scene.o.dcs.addresses = found;
+        let (decision, _) = scene.decide();
+        let claim = |action: &Action| action.task() == Some(proto::core::seen::Task::Initialize);
+        assert_eq!(decision.reason.rule(), expected);
+        assert_eq!(decision.actions.iter().any(claim), claims, "{expected}");
+    }
+}

@@ -1,6 +1,7 @@
 //! A client of etcd for the keys of one cluster. It selects a server, logs in, and distinguishes a request that
 //! failed from one whose outcome is unknown.
 
+mod addresses;
 pub mod connect;
 pub mod directory;
 pub mod endpoints;

@@ -21,6 +21,7 @@ mod poolers;
 mod preflight;
 mod records;
 mod recovery;
+mod refused_settings;
 mod replication;
 mod store;
 mod successors;

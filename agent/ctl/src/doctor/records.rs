@@ -101,7 +101,10 @@ pub fn dynamic(patient: &Patient<'_>, notes: &mut Notes) {
         );
     }
     let document = cluster.view.config.document();
-    for slip in document.map(slips).unwrap_or_default() {
+    let refused = super::refused_settings::check(patient, notes);
+    let mut slips = document.map(slips).unwrap_or_default();
+    slips.retain(|slip| !refused.contains(slip));
+    for slip in slips {
         notes.warn(
             CHECK,
             format!("{slip}. `gardenctl edit-config` corrects it"),
@@ -143,7 +146,9 @@ pub fn dynamic(patient: &Patient<'_>, notes: &mut Notes) {
 fn left_out<'p>(patient: &'p Patient<'_>) -> BTreeMap<&'p str, Vec<&'p str>> {
     let mut found: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (name, report) in patient.reports().members {
-        for parameter in report.left_out.iter().flatten() {
+        let invalid = report.invalid_values.as_deref().unwrap_or_default();
+        let unknown = report.left_out.iter().flatten();
+        for parameter in unknown.filter(|parameter| !invalid.contains(parameter)) {
             found.entry(parameter).or_default().push(name.as_str());
         }
     }

@@ -6,6 +6,7 @@ use super::notes::{Concern, Notes};
 use crate::access::cluster::Cluster;
 use garden_client::etcd::{EtcdMember, EtcdStatus, NoStatus, REVISIONS_MAX};
 use garden_report::overview::problems::lacks_etcd;
+use proto::core::seen::EtcdAddresses;
 use proto::ids::Revision;
 use proto::wal::megabytes;
 use std::time::Duration;
@@ -22,6 +23,8 @@ pub struct Store {
     pub keeps_history: bool,
     /// About how long an election of etcd's leader may take, if that is known.
     pub election: Option<Duration>,
+    /// Whether the configured addresses are one etcd cluster.
+    pub addresses: EtcdAddresses,
 }
 
 impl Store {
@@ -38,10 +41,12 @@ impl Store {
             Some(_) => etcd.shortest_lease(LIMIT).await.ok(),
             None => None,
         };
+        let (servers, addresses) = tokio::join!(etcd.survey(LIMIT), etcd.compare_addresses());
         Self {
+            addresses,
             // A follower waits for up to twice the election timeout.
             election: lease.map(|lease| lease * 4 / 3),
-            servers: etcd.survey(LIMIT).await.unwrap_or_default(),
+            servers: servers.unwrap_or_default(),
             keeps_history: old
                 && etcd
                     .keeps_revision(REVISIONS_MAX, LIMIT)
@@ -62,6 +67,21 @@ pub fn etcd(patient: &Patient<'_>, notes: &mut Notes) {
                  Until then, restart neither a node nor the leader's agent"
             ),
         );
+    }
+    match &patient.store.addresses {
+        EtcdAddresses::One => {}
+        EtcdAddresses::Uncompared => notes.add(
+            CHECK,
+            Concern::Unchecked,
+            "its addresses were not compared, because none has returned a key of this cluster",
+        ),
+        EtcdAddresses::Split { addresses } => notes.fail(
+            CHECK,
+            format!(
+                "the addresses in section etcd3 are not one etcd cluster: {addresses}. Each could have its own leader. \
+                 Stop all primaries but one; then join the etcd servers into one cluster, or correct etcd3.hosts"
+            ),
+        ),
     }
     let reports = patient.reports();
     for (name, report) in reports.members {

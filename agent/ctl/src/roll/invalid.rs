@@ -1,4 +1,5 @@
-//! Checks for parameters with an invalid name or value. A restart would reset such a parameter to its default.
+//! Checks for parameters with an invalid name or value. A restart would reset such a parameter to its default, unless the
+//! agent knows an earlier value.
 
 use crate::access::cluster::Cluster;
 use crate::error::{CtlResult, says};
@@ -15,8 +16,8 @@ pub fn check(cluster: &Cluster) -> CtlResult<()> {
     let document = cluster.view.config.document();
     let controlled = document.map(invalid_controlled).unwrap_or_default();
     let reports = cluster.words.values().flatten();
-    let left_out = reports.filter_map(|report| report.left_out.as_ref());
-    let left_out = left_out.flatten().map(String::as_str);
+    let left_out = reports.flat_map(|report| [&report.left_out, &report.invalid_values]);
+    let left_out = left_out.flatten().flatten().map(String::as_str);
     let names: BTreeSet<&str> = left_out.chain(controlled.keys().copied()).collect();
     for name in names {
         let reasons = cluster.members().map(|(_, m)| &m.pending_restart_reason);

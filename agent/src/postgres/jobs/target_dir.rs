@@ -38,6 +38,8 @@ pub(crate) fn prepare(dir: &Path) -> io::Result<()> {
         pgdata::STATE_FILE,
         pgdata::CLUSTER_FILE,
         pgdata::DYNAMIC_FILE,
+        pgdata::config_versions::VERSIONS_FILE,
+        pgdata::config_versions::PREVIOUS_FILE,
     ] {
         pgdata::remove_durably(&dir.join(file))?;
     }

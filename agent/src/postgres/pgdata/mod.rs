@@ -8,6 +8,7 @@
 
 pub(crate) mod children;
 pub(crate) mod conf_line;
+pub(crate) mod config_versions;
 pub mod controldata;
 mod files;
 pub mod history;

@@ -165,3 +165,27 @@ async fn an_endpoint_without_grpc_is_reported_with_advice() {
         assert!(text.contains(&format!("{url}: {expected}")), "{text}");
     }
 }
+
+#[tokio::test]
+async fn a_proxy_and_the_servers_behind_it_are_one_etcd_cluster_under_writes() {
+    let cluster = Cluster::start(3).await;
+    let proxy = Proxy::start(&cluster.servers[0].url());
+    cluster.ready(&config([proxy.url.clone()])).await;
+    let urls = cluster.servers.iter().map(|server| server.url());
+    let all = config(urls.chain([proxy.url.clone()]));
+    let client = EtcdClient::open(&all, keyspace()).expect("fine");
+    let put = Txn::always(vec![Op::put(Key::Status, "{}")]);
+    let outcome = client.commit(&put, PATIENCE).await;
+    assert!(matches!(outcome, TxnOutcome::Committed(_)), "{outcome:?}");
+    let writer = client.clone();
+    let writes = tokio::spawn(async move {
+        loop {
+            writer.commit(&put, PATIENCE).await;
+        }
+    });
+    for _ in 0..20 {
+        let found = client.compare_addresses().await;
+        assert_eq!(found, proto::core::seen::EtcdAddresses::One);
+    }
+    writes.abort();
+}

@@ -6,6 +6,8 @@ mod harm;
 mod neighbours;
 mod next_leader;
 mod next_start;
+mod settings;
+mod several_etcds;
 
 use anyhow::{Result, ensure};
 use chaos_tests::binaries::server_account;

@@ -133,6 +133,10 @@ report! {
     archive_gap: String = "string",
     /// The configured parameters that PostgreSQL has rejected.
     left_out: Vec<String> = "array",
+    /// The configured parameters with an invalid value. Each keeps its last accepted value, if it had one.
+    invalid_values: Vec<String> = "array",
+    /// The keys in which `/config` differs from the configuration in force, as after a restore of etcd.
+    not_applied: Vec<String> = "array",
     /// The bytes that the running clone has copied.
     copied_bytes: u64 = "integer",
     /// The WAL that this member has discarded. Absent only if the agent is too old to track that.

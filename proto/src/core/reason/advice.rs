@@ -28,6 +28,10 @@ pub const ABOUT_RULES: &[(&str, &str)] = &[
         "Start etcd, or correct section `etcd3` in the file of this member",
     ),
     (
+        "etcd-split",
+        "Join the etcd servers into one cluster (`--initial-cluster`), or correct `etcd3.hosts` and restart the agent",
+    ),
+    (
         "lives-in-v2",
         "Run `migrate-node` on each node that still runs Patroni, or leave the cluster to Patroni",
     ),

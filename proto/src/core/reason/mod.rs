@@ -140,6 +140,9 @@ reasons! {
     // Without data, or without a cluster.
     /// There is no cluster yet, and another member creates it. Or no member may create one: it needs a section `bootstrap`, and no tag `nofailover`.
     WaitBootstrap = "wait-bootstrap", "waiting for the cluster to be initialised by another member";
+    /// The etcd servers were started separately, or an address belongs to another etcd. Each member could create its own database.
+    EtcdSplit { addresses: String } = "etcd-split",
+        "no cluster is created, because the addresses in section etcd3 are not one etcd cluster: {addresses}";
     /// The data directory is empty, and there is no leader to clone from.
     WaitLeader = "wait-leader", "waiting for leader to bootstrap";
     /// This member has released the lock in a switchover, and the new leader has not taken it yet. Or the agent delays its exit, so that it can resume the poolers that it has paused.

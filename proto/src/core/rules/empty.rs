@@ -9,7 +9,7 @@ use crate::core::judge::tenure::Lock;
 use crate::core::judge::transactions;
 use crate::core::reason::Reason;
 use crate::core::rules::steps::upstream::Source;
-use crate::core::seen::{DISK_SILENT, Job, Process, StopReason, Task, TaskResult};
+use crate::core::seen::{DISK_SILENT, EtcdAddresses, Job, Process, StopReason, Task, TaskResult};
 use crate::dcs::txn::TxnOutcome;
 use crate::dcs::{ClusterView, Initialize};
 use crate::ids::{LeaseId, MemberName, SystemId};
@@ -87,11 +87,7 @@ fn nobody_leads(cx: &mut Context) -> Reason {
     let may_bootstrap =
         cx.settings.can_bootstrap && !cx.settings.tags.nofailover() && !lives(cx, view);
     match &view.initialize {
-        None if may_bootstrap => {
-            cx.write(Task::Initialize, transactions::claim_initialize());
-            cx.memory.bootstrap.claimed();
-            Reason::ClaimInitialize
-        }
+        None if may_bootstrap => claim_initialize(cx),
         Some(Initialize::System(_)) if cx.settings.can_clone_without_leader => {
             upstream::clone(cx, None, Source::Nobody);
             Reason::Clone {
@@ -121,6 +117,20 @@ fn nobody_leads(cx: &mut Context) -> Reason {
         None => Reason::WaitBootstrap,
         Some(_) => Reason::WaitLeader,
     }
+}
+
+/// Guarantee S22: `/initialize` excludes only the members that use the same etcd cluster.
+fn claim_initialize(cx: &mut Context) -> Reason {
+    match cx.seen.dcs.addresses.clone() {
+        EtcdAddresses::One => {
+            cx.write(Task::Initialize, transactions::claim_initialize());
+            cx.memory.bootstrap.claimed();
+        }
+        // The addresses are compared in the background.
+        EtcdAddresses::Uncompared => cx.wake_in(Duration::from_millis(100)),
+        EtcdAddresses::Split { addresses } => return Reason::EtcdSplit { addresses },
+    }
+    Reason::ClaimInitialize
 }
 
 /// Creates the cluster after we have claimed `/initialize`. The first member of a standby cluster clones the remote

@@ -116,6 +116,27 @@ pub struct Dcs {
     /// A cluster of this name in etcd's v2 store.
     #[serde(default)]
     pub old_store: OldStore,
+    /// Whether the configured addresses are one etcd cluster.
+    #[serde(default)]
+    pub addresses: EtcdAddresses,
+    /// The revision of a `/config` that is known to come from a backup. The settings in force are newer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outdated_config: Option<Revision>,
+}
+
+/// The result of comparing the keys at the configured addresses of etcd.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum EtcdAddresses {
+    /// All addresses that respond belong to one etcd cluster.
+    #[default]
+    One,
+    /// There is no result yet.
+    Uncompared,
+    /// The addresses belong to different etcd clusters.
+    Split {
+        /// Which addresses differ, for messages.
+        addresses: String,
+    },
 }
 
 /// What etcd's v2 store holds of a cluster of this name. Patroni's section `etcd` (unlike `etcd3`)

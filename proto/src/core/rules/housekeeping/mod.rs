@@ -211,10 +211,12 @@ fn restore_initialize(cx: &mut Context) {
     cx.write(Task::Initialize, txn);
 }
 
-/// The leader restores the configuration that is missing or cannot be read.
+/// The leader restores the configuration that is missing, cannot be read, or comes from a backup of etcd.
 fn restore_config(cx: &mut Context) {
     let Some(view) = cx.view() else { return };
-    if view.config.document().is_some() || cx.settings.dynamic.is_empty() {
+    let is_current =
+        view.config.document().is_some() && view.config.modified() != cx.seen.dcs.outdated_config;
+    if is_current || cx.settings.dynamic.is_empty() {
         return;
     }
     let compare = match &view.config {
