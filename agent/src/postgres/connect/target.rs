@@ -183,7 +183,7 @@ pub(crate) fn conninfo(
     };
     options.retain(|(key, _)| known(key));
     if kind == ConninfoKind::PrimaryConninfo {
-        pairs.push(("application_name", config.name.clone()));
+        pairs.push(("application_name", application_name(config, upstream)));
         // `sslnegotiation=postgres` is omitted: it is the default, and PostgreSQL 17 may use an older libpq that
         // rejects it.
         let defaults = [
@@ -215,6 +215,15 @@ pub(crate) fn conninfo(
     }
     pairs.extend(options);
     Ok(words(&pairs))
+}
+
+/// A standby leader must not confirm commits for a member of its source that has the same name (guarantee S3). No member
+/// with a slash in its name is visible to a leader, and the slash comes before the point at which PostgreSQL truncates.
+fn application_name(config: &AgentConfig, upstream: &Upstream) -> String {
+    match upstream {
+        Upstream::Remote { .. } => format!("standby_leader/{}", config.name),
+        Upstream::Member { .. } | Upstream::Voter { .. } | Upstream::None => config.name.clone(),
+    }
 }
 
 /// The libpq connection string for the superuser and the local server.

@@ -39,6 +39,10 @@ fn a_standby_cluster_follows_is_promoted_and_follows_again() {
         let active =
             format!("SELECT active::text FROM pg_replication_slots WHERE slot_name = '{SLOT}'");
         primary.sql_until(&active, "true").await?;
+        // Both clusters have a node1. No member of the source can have this name.
+        let own = format!("standby_leader/{}", second.member(leader)?.name);
+        let names = "SELECT string_agg(application_name, ',') FROM pg_stat_replication";
+        primary.sql_until(names, &own).await?;
         roles(&second, leader).await?;
         a_replica_comes_back(&second, leader, primary.postgres_port).await?;
         let leader = switchover(&second, leader, primary.postgres_port).await?;
