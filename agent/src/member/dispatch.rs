@@ -105,6 +105,7 @@ impl Member {
             }
             Action::ResumeReplay => self.postgres.resume_replay(),
             Action::EndReceiver(limit) => self.postgres.end_receiver(limit),
+            Action::EndSenders(pids) => self.postgres.end_senders(pids),
             Action::Callback { event, role } => self.postgres.callback(event, role),
             Action::Answer { request, outcome } => self.answer(request, outcome),
             Action::Log { level, text } => self.log(level, &text),

@@ -4,6 +4,7 @@ use super::Member;
 use crate::clock;
 use crate::rest::{RestRequest, RestState};
 use garden_report::rest::Published;
+use proto::core::judge::senders;
 use proto::core::reason::{Cause, Diagnosis};
 use proto::core::{Decision, Reason};
 use proto::time::MonoTime;
@@ -61,7 +62,12 @@ impl Member {
         let failovers = self.published.borrow().failovers;
         let replay = self.published.borrow().replay.after(&o.postgres);
         let unconfirmed = self.published.borrow().unconfirmed.after(&o.postgres);
+        let (known, config) = (&self.memory.senders, &self.settings.cluster);
+        let attributed = senders::attributed(&o.postgres, o.dcs.view.as_ref(), known, config);
+        let plain = Published::after(o, Arc::clone(&self.settings), standing);
         let snapshot = Published {
+            postgres: attributed.map_or_else(|| Arc::clone(&plain.postgres), Arc::new),
+            foreign_senders: senders::barred(known),
             unconfirmed,
             view: last_view.clone().filter(|_| current.is_some()),
             last_view,
@@ -79,7 +85,7 @@ impl Member {
             archiving_failed: self.context.archiving.trouble().is_some()
                 || self.context.archiving.gap().is_some(),
             cycle_micros: u64::try_from(micros).unwrap_or(u64::MAX),
-            ..Published::after(o, Arc::clone(&self.settings), standing)
+            ..plain
         };
         self.published.send_replace(Arc::new(snapshot));
     }

@@ -226,6 +226,10 @@ impl Driver {
             Order::EndReceiver(limit) => self.aside("terminate the WAL receiver", move |shared| {
                 tasks::end_receiver(shared, limit)
             }),
+            Order::EndSenders(pids) => self
+                .aside("terminate a foreign WAL sender", move |shared| {
+                    tasks::end_senders(shared, pids)
+                }),
             // No backoff here: the HA loop requests each save only once, so a skipped save would be
             // lost.
             Order::SaveDynamic(dynamic) => {

@@ -51,6 +51,7 @@ pub(super) enum Order {
     ClearMark,
     ResumeReplay,
     EndReceiver(Duration),
+    EndSenders(Vec<i32>),
     Callback(String, String),
     SaveDynamic(Map<String, Value>),
 }
@@ -225,6 +226,11 @@ impl Postgres {
     /// Terminates a WAL receiver that has been connecting for at least `limit`.
     pub fn end_receiver(&self, limit: Duration) {
         self.order(Order::EndReceiver(limit));
+    }
+
+    /// Terminates the WAL senders with these pids.
+    pub fn end_senders(&self, pids: Vec<i32>) {
+        self.order(Order::EndSenders(pids));
     }
 
     /// Runs a callback script, except during a bootstrap. `on_reload` needs no call: it runs

@@ -187,6 +187,16 @@ pub(super) async fn end_receiver(shared: Arc<Shared>, limit: Duration) -> Result
     receiver::end_if_hanging(&shared, limit).await
 }
 
+/// Terminates those of these processes that are still WAL senders.
+pub(super) async fn end_senders(shared: Arc<Shared>, pids: Vec<i32>) -> Result<(), String> {
+    let client = connect::superuser_even_if_full(&shared.ctx)
+        .await
+        .map_err(|err| chain(&err))?;
+    let sql = "SELECT pg_catalog.pg_terminate_backend(pid) FROM pg_catalog.pg_stat_replication WHERE pid = ANY ($1)";
+    let ended = client.execute(sql, &[&pids]).await;
+    ended.map(drop).map_err(|err| chain(&err))
+}
+
 /// Stores the dynamic configuration in the data directory.
 pub(super) async fn save_dynamic(shared: Arc<Shared>, dynamic: Map<String, Value>) {
     let dir = shared.ctx.data_dir();

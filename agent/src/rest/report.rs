@@ -67,6 +67,7 @@ pub(super) async fn of_member(shared: &Shared, published: &Published) -> MemberR
         newer_postgres,
         slots: slots(published),
         standby_flush_lsn: live::standby_flush_lsn(published),
+        foreign_senders: Some(published.foreign_senders.clone()).filter(|names| !names.is_empty()),
         // A primary keeps the setting from before its promotion, without effect.
         target_timeline: sample(published)
             .filter(|sample| sample.in_recovery)

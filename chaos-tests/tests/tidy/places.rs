@@ -109,6 +109,7 @@ const OWNERS: &[(&str, &str)] = &[
     ("promotion", "lead/promotion"),
     ("reads", "steps/reads.rs"),
     ("seen_job", "finished.rs"),
+    ("senders", "steps/senders.rs"),
     ("stepping_down", "steps/release.rs"),
     ("trouble", "health.rs"),
     ("was_paused", "decide.rs"),

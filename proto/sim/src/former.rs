@@ -37,6 +37,18 @@ pub fn decide_with(
                 s,
             )
         }
+        Mutation::SenderTrusted => {
+            // A check that is forgotten after each decision finds nothing.
+            let senders = Default::default();
+            decide(
+                o,
+                &Memory {
+                    senders,
+                    ..m.clone()
+                },
+                s,
+            )
+        }
         Mutation::TriedBackupTrusted => {
             let mut m = m.clone();
             m.own_wal.leads_with(None);

@@ -63,6 +63,7 @@ mutations! {
     // Synchronous replication.
     NamesUnproved = "a standby counts before it has proved itself",
     NamesEmptyAtPromotion = "a promotion leaves synchronous_standby_names empty",
+    SenderTrusted = "any WAL sender with a member's name counts as that member",
     UnreadyIgnored = "clients are let in while recovered WAL is not on a quorum",
     // Failsafe mode.
     FailsafeMajority = "one member's failsafe grant counts for all members",
@@ -108,6 +109,7 @@ impl Mutation {
         let random = match self {
             Self::VotersStayConnected => Some(Plan::of_seed(seed).with_unattended_primary(1)),
             Self::TimelineGuessed => Some(Plan::of_seed(seed).with_failed_measurements(1)),
+            Self::SenderTrusted => Some(Plan::isolated_with_foreigner(seed)),
             Self::TriedBackupTrusted => Some(Plan::of_seed(seed).with_tried_backup(1)),
             _ => None,
         };

@@ -28,6 +28,7 @@ impl World {
             self.append(n, 200);
             self.flushed(n);
         }
+        self.foreigner_streams();
         self.check_poolers();
         let wait = self.rng.u64(40..260) * MS;
         self.after(wait, Ev::Client);

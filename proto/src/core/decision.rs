@@ -192,6 +192,8 @@ pub enum Action {
     /// Terminate a WAL receiver of at least this age that is connecting, or waits at the end of a timeline.
     /// PostgreSQL starts a new one.
     EndReceiver(Duration),
+    /// Terminate the WAL senders with these pids, which use a member's name and are not that member's.
+    EndSenders(Vec<i32>),
     /// Run a callback script.
     Callback {
         /// `on_role_change` and others.
@@ -249,6 +251,7 @@ impl Action {
             | Self::ForgetGrant { .. }
             | Self::ResumeReplay
             | Self::EndReceiver(_)
+            | Self::EndSenders(_)
             | Self::Callback { .. }
             | Self::Answer { .. }
             | Self::Log { .. }

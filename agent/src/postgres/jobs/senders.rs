@@ -78,7 +78,7 @@ impl Process {
 
     fn end(&self, sender: &WalSender) {
         if self.child.signal(Signal::TERM) {
-            let address = sender.client_addr.as_deref().unwrap_or("this machine");
+            let address = sender.address();
             tracing::warn!(
                 "disconnecting the replication client {:?} at {address}: it has not confirmed the last WAL, and keeps PostgreSQL from stopping",
                 sender.application_name

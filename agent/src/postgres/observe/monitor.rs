@@ -91,7 +91,8 @@ SELECT recovering, \
    state, sync_state, sync_priority, write_lsn, flush_lsn, replay_lsn, \
    NOT EXISTS (SELECT FROM pg_catalog.pg_stat_get_activity(r.pid) WHERE wait_event = 'WalSenderMain') \
      AND sync_priority > 0 AS busy, \
-   CASE WHEN NOT recovering THEN flush_lsn > pg_catalog.pg_current_wal_flush_lsn() END AS ahead \
+   CASE WHEN NOT recovering THEN flush_lsn > pg_catalog.pg_current_wal_flush_lsn() END AS ahead, \
+   (SELECT slot_name FROM pg_catalog.pg_replication_slots WHERE active_pid = r.pid AND NOT temporary LIMIT 1) AS slot \
    FROM pg_catalog.pg_stat_replication r) s), \
  (SELECT ROWS FROM (SELECT slot_name, slot_type, \
    database, plugin, active, temporary, xmin IS NOT NULL AS has_xmin, restart_lsn, confirmed_flush_lsn, \
@@ -370,6 +371,7 @@ struct SenderRow {
     replay_lsn: Position,
     busy: Option<bool>,
     ahead: Option<bool>,
+    slot: Option<String>,
 }
 
 impl From<SenderRow> for WalSender {
@@ -387,6 +389,8 @@ impl From<SenderRow> for WalSender {
             replay_lsn: row.replay_lsn.lsn(),
             busy: row.busy.unwrap_or(true),
             ahead: row.ahead.unwrap_or(false),
+            slot: Some(row.slot.unwrap_or_default()),
+            claims: None,
         }
     }
 }

@@ -167,6 +167,7 @@ fn of_cluster(facts: &Facts) -> Vec<Problem> {
     }
     found.extend(second_primaries(facts));
     found.extend(commits_blocked(facts));
+    found.extend(foreign_senders(facts));
     found.extend(archive_gap(facts));
     found.extend(facts.config_problems.iter().map(|problem| {
         Problem::new(
@@ -178,6 +179,20 @@ fn of_cluster(facts: &Facts) -> Vec<Problem> {
     }));
     found.extend(unknown_cluster(facts));
     found
+}
+
+/// Reports the replication connections to the leader that use a member's name, and are not that member's.
+pub fn foreign_senders(facts: &Facts) -> Vec<Problem> {
+    let report = facts.leader().and_then(|leader| facts.report(leader));
+    let found = report.and_then(|report| report.foreign_senders.as_ref());
+    let problem = |(name, from): (&MemberName, &String)| {
+        let fact = format!(
+            "a replication connection from {from} uses the name of the member {name}, so {name} cannot be a synchronous standby"
+        );
+        let action = "Stop that client, or give it another application_name and slot. The name counts again after ttl";
+        Problem::new(&fact, Some(action))
+    };
+    found.into_iter().flatten().map(problem).collect()
 }
 
 /// Reports that etcd has no key of this cluster.

@@ -107,6 +107,8 @@ report! {
     slots: Vec<Slot> = "array",
     /// The WAL position that each connected standby has flushed.
     standby_flush_lsn: BTreeMap<String, Lsn> = "object",
+    /// The members whose names another replication connection to this primary uses, each with that client's address.
+    foreign_senders: BTreeMap<MemberName, String> = "object",
     /// The timeline that this standby follows instead of the latest one.
     target_timeline: Timeline = "integer",
     /// The worst finding about disks and postmaster: `cannot_write`, `no_sessions`, `disk_full` or `disk_nearly_full`.

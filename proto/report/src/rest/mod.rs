@@ -144,6 +144,9 @@ pub struct Published {
     /// Since when commits on this primary have waited for standbys.
     #[serde(default)]
     pub unconfirmed: confirmation::Unconfirmed,
+    /// The members whose names another replication connection to this primary uses, each with that client's address.
+    #[serde(default)]
+    pub foreign_senders: std::collections::BTreeMap<proto::ids::MemberName, String>,
 }
 
 impl Published {
@@ -177,6 +180,7 @@ impl Published {
             requests: OperatorRequests::default(),
             job: None,
             refused: None,
+            foreign_senders: Default::default(),
             system_id: None,
             next_run: at,
             failovers: failovers::Failovers::default(),

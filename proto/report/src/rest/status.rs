@@ -129,7 +129,7 @@ fn xlog(sample: &SqlSample) -> Value {
 fn wal_sender(sender: &WalSender) -> Value {
     json!({
         "usename": sender.usename,
-        "application_name": sender.application_name,
+        "application_name": sender.own_name(),
         "client_addr": sender.client_addr,
         "state": sender.state,
         "sync_state": sender.sync_state,

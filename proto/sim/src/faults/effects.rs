@@ -115,6 +115,8 @@ impl World {
             Kind::Unguarded if begins => node.pg.unguarded = node.pg.run == Run::Running,
             Kind::TriedBackup if begins => self.take_backup(n),
             Kind::TriedBackup => self.try_backup(n, fault.dice),
+            Kind::Foreigner if begins => self.foreigner_comes(n, fault.dice),
+            Kind::Foreigner => self.foreigner = None,
             Kind::RestoreHangs => count(&mut node.restore_hangs, begins),
             Kind::LoginsRefused => count(&mut node.logins_refused, begins),
             Kind::FilesBroken => {

@@ -106,6 +106,7 @@ kinds! {
     ControlUnreadable = "the agent cannot read the control file",
     Unguarded = "the guardian refuses a running server",
     TriedBackup = "a backup is tried as a primary on a standby's machine",
+    Foreigner = "a replication client uses a member's name",
 }
 
 impl Kind {

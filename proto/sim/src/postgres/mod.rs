@@ -1,6 +1,7 @@
 //! PostgreSQL: WAL as a tree of branches, processes, promotion, crashes, orphans.
 
 mod archive;
+mod foreign;
 mod load;
 mod recovery;
 mod reload;
@@ -12,6 +13,7 @@ mod wal;
 use super::clock::{MS, SEC, T};
 use super::world::{Ev, World};
 use crate::trace::Tag;
+pub use foreign::Foreigner;
 use proto::core::judge::standby_names::{ParsedNames, parse_names};
 use proto::core::seen::{ControlState, DataDir, Led, StoredGrant, Upstream};
 use proto::ids::Epoch;

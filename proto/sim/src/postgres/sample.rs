@@ -241,6 +241,7 @@ impl World {
                 let row = WalSender {
                     pid: i32::try_from(c.id).unwrap_or(0),
                     application_name: name.to_string(),
+                    slot: Some(self.slot_held(n, c.id)),
                     state: "streaming".into(),
                     sync_state: "async".into(),
                     write_lsn: flush,
@@ -251,6 +252,7 @@ impl World {
                 (at.unwrap_or(usize::MAX), row)
             })
             .collect();
+        rows.splice(0..0, self.foreign_row(n, &names));
         rows.sort_by_key(|(at, _)| *at);
         for (index, (at, row)) in rows.iter_mut().enumerate() {
             if *at != usize::MAX {

@@ -51,9 +51,18 @@ impl World {
     /// Whether the source refuses the standby, because its slot is missing or in use.
     pub(super) fn lacks_slot(&self, n: usize, source: usize) -> bool {
         self.slot_name(n).is_some_and(|name| {
-            self.slot(source, &name)
-                .is_none_or(|slot| self.is_active(slot))
+            self.foreigner_holds(source, &name)
+                || self
+                    .slot(source, &name)
+                    .is_none_or(|slot| self.is_active(slot))
         })
+    }
+
+    /// The slot that this connection holds; empty if none.
+    pub(super) fn slot_held(&self, source: usize, conn: u32) -> String {
+        let mut slots = self.nodes[source].disk.slots.iter();
+        let held = slots.find(|slot| slot.conn == Some(conn));
+        held.map(|slot| slot.row.name.clone()).unwrap_or_default()
     }
 
     pub(super) fn acquire_slot(&mut self, n: usize, source: usize, conn: u32) {

@@ -334,10 +334,12 @@ impl World {
 
     /// The position that the synchronous standbys have confirmed; `None` if there are too few. A standby that
     /// reconnects before its old walsender has noticed counts twice, unless its slot admits only one walsender.
-    fn released_to(&self, primary: usize, names: &ParsedNames) -> Option<u64> {
+    pub(super) fn released_to(&self, primary: usize, names: &ParsedNames) -> Option<u64> {
         let count = usize::try_from(names.count).unwrap_or(0);
         // The standby, its place in `synchronous_standby_names`, and its WAL position.
         let mut found: Vec<(usize, usize, u64)> = Vec::new();
+        let foreign = self.foreign_ack(primary, names);
+        found.extend(foreign.map(|(at, acked)| (usize::MAX, at, acked)));
         let open = |c: &&Conn| c.primary == primary && c.primary_open;
         for conn in self.conns.values().filter(open) {
             let name = &self.names[conn.standby];
@@ -417,7 +419,7 @@ impl World {
     }
 
     /// The process at one end is gone; the other end learns of it when packets pass.
-    fn close_end(&mut self, id: u32, n: usize) {
+    pub(super) fn close_end(&mut self, id: u32, n: usize) {
         let Some(conn) = self.conns.get(&id) else {
             return;
         };

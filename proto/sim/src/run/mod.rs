@@ -1,6 +1,7 @@
 //! Runs one seed: a healthy cluster, then faults, then a period without faults in which the cluster must recover.
 
 mod conditions;
+mod foreigners;
 mod measurements;
 mod older_disks;
 mod plan;

@@ -307,6 +307,8 @@ fn fits(kind: Kind, shape: &Shape) -> bool {
         Kind::StartedAlone => false,
         // See `with_failed_measurements`.
         Kind::WalUnreadable | Kind::ControlUnreadable | Kind::Unguarded => false,
+        // See `with_foreigner`.
+        Kind::Foreigner => false,
         Kind::RemoteLost | Kind::ClusterPromoted => shape.is_standby_cluster(),
         // The simulated operator repairs these faults only in a cluster that has a primary.
         Kind::EtcdWiped | Kind::EtcdRestored | Kind::PromotedByHand | Kind::SyncMode

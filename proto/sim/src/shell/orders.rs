@@ -99,6 +99,7 @@ impl World {
             }),
             Action::EndReceiver(_) if self.has(Mutation::ReceiverHangs) => {}
             Action::EndReceiver(limit) => self.end_receiver(n, nanos(limit)),
+            Action::EndSenders(pids) => self.end_senders(n, &pids),
             Action::ForgetGrant { before } => self.write_down(n, |disk| {
                 if !matches!(disk.stored_grant, StoredGrant::At(at) if at > before) {
                     disk.stored_grant = StoredGrant::Nothing;

@@ -4,6 +4,7 @@ mod calm;
 mod checkpointer;
 mod coincidences;
 mod fixed;
+mod foreigners;
 mod hold;
 mod large;
 mod leftovers;

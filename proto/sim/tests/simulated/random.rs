@@ -25,6 +25,7 @@ const QUICK_RUNS: u64 = 200;
 const OLDER_DISKS_ONE_IN: u64 = 6;
 const TRIED_BACKUPS_ONE_IN: u64 = 12;
 const UNATTENDED_ONE_IN: u64 = 8;
+const FOREIGNERS_ONE_IN: u64 = 12;
 const MEASUREMENTS_ONE_IN: u64 = 6;
 
 /// Enough to reach every rule.
@@ -133,6 +134,7 @@ fn plan_of(seed: u64) -> Plan {
             .with_older_disks(number("SIM_OLDER_DISKS").unwrap_or(OLDER_DISKS_ONE_IN))
             .with_tried_backup(number("SIM_TRIED_BACKUPS").unwrap_or(TRIED_BACKUPS_ONE_IN))
             .with_unattended_primary(number("SIM_UNATTENDED").unwrap_or(UNATTENDED_ONE_IN))
+            .with_foreigner(number("SIM_FOREIGNERS").unwrap_or(FOREIGNERS_ONE_IN))
             .with_failed_measurements(number("SIM_MEASUREMENTS").unwrap_or(MEASUREMENTS_ONE_IN))
     }
 }

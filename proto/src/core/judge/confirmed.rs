@@ -45,7 +45,8 @@ pub fn of_primary(view: &ClusterView, sample: &SqlSample) -> Option<Lsn> {
         let is_alone = view.sync.standbys.is_empty() && !sample.commits_locally();
         return (is_alone && is_end_of_record(sample.flush_lsn)).then_some(sample.flush_lsn);
     };
-    // A standby that has reconnected can have two WAL senders.
+    // A standby that has reconnected can have two WAL senders. A foreign sender counts for as long as PostgreSQL counts it:
+    // the commits that it has confirmed are acknowledged, and no member may lead without them.
     let mut standbys = BTreeMap::new();
     for sender in sample.wal_senders.iter().filter(|sender| confirms(sender)) {
         // The primary's position is read first, and may be lower. It must not seem to lack what it publishes.

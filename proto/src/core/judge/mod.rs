@@ -18,6 +18,7 @@ pub mod old_store;
 pub mod protocol;
 pub mod quorum;
 pub mod remedy;
+pub mod senders;
 pub mod slots;
 pub mod standby_names;
 pub mod status;

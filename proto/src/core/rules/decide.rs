@@ -9,7 +9,7 @@ use super::context::Context;
 use super::lead::{promotion, recovered};
 use super::steps::{archive, by_hand, configure, expiry, heirs, older_data, remember, withdraw};
 use super::steps::{
-    claim, doubt, epochs, fence, outdated, reads, release, stalls, standing, stop, upstream,
+    claim, doubt, epochs, fence, outdated, reads, release, senders, stalls, standing, stop, upstream,
 };
 use super::{
     down, empty, finished, follow, give_way, handover, health, hold, housekeeping, inherit, lead,
@@ -19,6 +19,7 @@ use crate::config::Settings;
 use crate::core::decision::{Action, Decision, LeaseGoal, LogLevel, Standing};
 use crate::core::judge::offline;
 use crate::core::judge::old_store::{Elsewhere, lives_elsewhere};
+use crate::core::judge::senders::attributed;
 use crate::core::judge::tenure::{Lock, Unknown};
 use crate::core::reason::Reason;
 use crate::core::seen::{
@@ -32,7 +33,13 @@ use std::time::Duration;
 pub fn decide(o: &Observation, memory: &Memory, s: &Settings) -> (Decision, Memory) {
     let from_disk = offline::observation(o, memory, s);
     let o = from_disk.as_ref().unwrap_or(o);
-    let mut cx = Context::new(o, memory, s);
+    let view = o.dcs.view.as_ref();
+    let attributed = attributed(&o.postgres, view, &memory.senders, &s.cluster);
+    let attributed = attributed.map(|postgres| Observation {
+        postgres,
+        ..o.clone()
+    });
+    let mut cx = Context::new(attributed.as_ref().unwrap_or(o), memory, s);
     // A result can change the role, and the knowledge of a fork or a divergence. All later phases read these.
     note_results(&mut cx);
     // No rule may trust etcd or the data directory before both were checked for a return to an older state.
@@ -119,6 +126,7 @@ fn maintain(cx: &mut Context) {
     doubt::watch_leader(cx);
     follow::watch_arrivals(cx);
     reads::take_note(cx);
+    senders::verify(cx);
     housekeeping::housekeeping(cx);
     housekeeping::forget_what_is_over(cx);
 }

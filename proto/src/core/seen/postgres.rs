@@ -234,6 +234,25 @@ pub struct WalSender {
     /// The standby reports more WAL than this primary has flushed, so that WAL is not this server's.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ahead: bool,
+    /// The slot that the sender holds; empty if it holds none. Unknown if `None`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slot: Option<String>,
+    /// The member's name that the client uses, if the sender does not count as that member's. `application_name` then
+    /// matches no member.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub claims: Option<String>,
+}
+
+impl WalSender {
+    /// The name that the client has given itself.
+    pub fn own_name(&self) -> &str {
+        self.claims.as_deref().unwrap_or(&self.application_name)
+    }
+
+    /// Where the client connects from.
+    pub fn address(&self) -> &str {
+        self.client_addr.as_deref().unwrap_or("this machine")
+    }
 }
 
 /// A row of `pg_replication_slots`.

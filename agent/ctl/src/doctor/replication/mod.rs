@@ -29,6 +29,9 @@ pub fn streams(patient: &Patient<'_>, notes: &mut Notes) {
         );
     }
     standby_leader(patient, notes, CHECK);
+    for problem in problems::foreign_senders(&patient.facts()) {
+        notes.fail(CHECK, problem.text);
+    }
     let written = cluster.view.status.optime.unwrap_or_default();
     for (name, record) in cluster.standbys().filter(|(_, record)| record.is_running()) {
         match record.replication_state.as_deref() {

@@ -291,6 +291,9 @@ pub fn step_quorum(input: &SyncInput<'_>, memory: &mut SyncMemory) -> SyncStep {
         }
         return take_key(view, me, &in_force);
     }
+    if let Some(step) = memory.drop_barred(input, &in_force) {
+        return step;
+    }
     if in_force.blocked && !view.sync.standbys.is_empty() {
         // The placeholder standby name has blocked all commits, so `/sync` is still correct.
         let voters = key_names(view);

@@ -9,6 +9,7 @@
 //! [`step_on`] reads both and returns one safe next step. It keeps no plan, so after a crash, a failed write or a
 //! change of candidates, the next call continues from the state that it finds.
 
+mod barred;
 mod candidates;
 mod memory;
 mod patience;
@@ -117,6 +118,8 @@ pub struct SyncInput<'a> {
     pub peers: &'a BTreeMap<MemberName, PeerAnswer>,
     /// The dynamic configuration.
     pub config: &'a ClusterConfig,
+    /// The members whose names a [foreign sender](super::senders) uses.
+    pub barred: &'a BTreeSet<String>,
 }
 
 /// The next step towards agreement of `/sync` and PostgreSQL.
@@ -204,6 +207,9 @@ pub fn step_on(input: &SyncInput<'_>, memory: &mut SyncMemory) -> SyncStep {
         return write_key(Names::new(), 0);
     }
     let in_force = InForce::read(input);
+    if let Some(step) = memory.drop_barred(input, &in_force) {
+        return step;
+    }
     let key = key_names(view);
     let able = memory.able(input);
     let wanted = usize::try_from(config.synchronous_node_count).unwrap_or(usize::MAX);

@@ -156,6 +156,7 @@ impl World {
         let mut memory = self.memory.clone();
         let step = (self.rules)(
             &SyncInput {
+                barred: &Default::default(),
                 peers: &Default::default(),
                 now: self.now,
                 me: &me,

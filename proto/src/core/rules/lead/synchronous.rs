@@ -4,7 +4,7 @@
 use crate::config::SyncMode;
 use crate::core::decision::LogLevel;
 use crate::core::judge::sync::{SyncStep, SyncWait};
-use crate::core::judge::{quorum, sync, transactions};
+use crate::core::judge::{quorum, senders, sync, transactions};
 use crate::core::rules::context::Context;
 use crate::core::rules::steps::configure::{self, Role};
 use crate::core::rules::steps::peers;
@@ -28,7 +28,9 @@ pub fn replicate_synchronously(cx: &mut Context, sample: &SqlSample) {
         cx.probe(Duration::from_millis(500));
     }
     let round = peers::received(cx, cx.seen.now - cx.settings.cluster.timing.ttl());
+    let barred = senders::barred(&cx.memory.senders).into_keys();
     let input = sync::SyncInput {
+        barred: &barred.map(|name| name.to_string()).collect(),
         now: cx.seen.now,
         me: &cx.settings.me,
         view,

@@ -16,6 +16,7 @@ pub mod peers;
 pub mod reads;
 pub mod release;
 pub mod remember;
+pub mod senders;
 pub mod stalls;
 pub mod standing;
 pub mod stop;

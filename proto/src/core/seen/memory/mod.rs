@@ -23,6 +23,7 @@ mod reads;
 mod rejoin;
 mod requests;
 mod role;
+mod senders;
 mod server;
 mod slots;
 mod stalls;
@@ -46,6 +47,7 @@ pub use reads::Reads;
 pub use rejoin::{Rejoin, RewindState};
 pub use requests::{Asked, Requests};
 pub use role::Role;
+pub use senders::{ForeignSender, NameUse, SenderCheck, Senders};
 pub use server::{Server, Starts};
 pub use slots::{LogicalSlots, SlotHistory, SlotMemory, SlotUse};
 pub use stalls::Stalls;
@@ -140,6 +142,9 @@ pub struct Memory {
     pub recovered: Recovered,
     /// Progress of synchronous replication.
     pub sync: SyncMemory,
+    /// Which WAL senders of our primary belong to the members whose names they use.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub senders: Senders,
     /// The checkpoint that a new timeline needs.
     #[serde(flatten)]
     pub checkpoint: Checkpoint,
