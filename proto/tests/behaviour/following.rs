@@ -230,6 +230,7 @@ fn a_standby_leader_hands_over_without_an_end_of_wal() {
                 given_up: false,
                 killed: false,
                 backlog: None,
+                no_stream_since: None,
             });
         });
     let (decision, memory) = stopped.decide();

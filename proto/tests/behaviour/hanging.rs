@@ -120,6 +120,7 @@ fn killed_for(request: &str) -> Fixture {
             given_up: false,
             killed: true,
             backlog: None,
+            no_stream_since: None,
         });
     })
 }

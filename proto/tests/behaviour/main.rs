@@ -27,6 +27,7 @@ mod pause;
 mod reads;
 mod requests;
 mod rewound;
+mod senders;
 mod slots;
 mod standby_cluster;
 mod stopped_leader;

@@ -285,6 +285,7 @@ fn stopped_to_hand_over(dynamic: Value, position: u64) -> Fixture {
                 given_up: false,
                 killed: false,
                 backlog: None,
+                no_stream_since: None,
             });
         })
 }

@@ -319,6 +319,7 @@ fn archiving(why: StopReason, position: u64) -> Fixture {
             given_up: false,
             killed: false,
             backlog: None,
+            no_stream_since: None,
         });
     })
 }

@@ -19,6 +19,7 @@ mod pause;
 mod reads;
 mod refusals;
 mod requests;
+mod senders;
 mod shutdowns;
 mod silent_leaders;
 pub mod steps;

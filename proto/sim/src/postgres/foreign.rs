@@ -1,7 +1,9 @@
 //! A replication client that uses a member's name and is no member: the leader of a second site, or a copy of a standby.
 //! It confirms each commit before any member does, and no election can use its WAL.
 
+use super::super::clock::MS;
 use super::super::world::World;
+use super::Step;
 use proto::core::judge::standby_names::ParsedNames;
 use proto::core::seen::WalSender;
 use proto::wal::Lsn;
@@ -40,6 +42,7 @@ impl World {
         });
         if is_copy {
             self.close_receiver(name);
+            self.pg_after(name, 250 * MS, Step::Reconnect);
         }
         self.foreigner_streams();
     }

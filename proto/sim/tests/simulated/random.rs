@@ -9,6 +9,7 @@
 //! seed n, so that only the timing varies. `SIM_OLDER_DISKS=k` reverts disks in one of k schedules, or with 0 in none.
 //! `SIM_LIST=1` prints the seeds that end without a leader or need an operator, to compare two versions of the rules.
 //! `SIM_TRIED_BACKUPS=k` and `SIM_MEASUREMENTS=k` do the same for backups that were tried, and for measurements that fail.
+//! `SIM_FOREIGNERS=k` adds a replication client with a member's name to one of k schedules.
 
 use sim::effort::{is_quick, number, threads};
 use sim::mutation::Mutation;

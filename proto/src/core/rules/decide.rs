@@ -9,7 +9,8 @@ use super::context::Context;
 use super::lead::{promotion, recovered};
 use super::steps::{archive, by_hand, configure, expiry, heirs, older_data, remember, withdraw};
 use super::steps::{
-    claim, doubt, epochs, fence, outdated, reads, release, senders, stalls, standing, stop, upstream,
+    claim, doubt, epochs, fence, outdated, reads, release, senders, stalls, standing, stop,
+    upstream,
 };
 use super::{
     down, empty, finished, follow, give_way, handover, health, hold, housekeeping, inherit, lead,

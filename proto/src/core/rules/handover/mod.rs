@@ -15,12 +15,13 @@ mod catch_up;
 mod checkpoint;
 mod choice;
 mod kill;
+mod stream;
 
-pub use catch_up::is_awaited as awaits_catch_up;
 pub use checkpoint::is_running as runs_checkpoint;
 pub use kill::{after_kill, is_ordered as kills};
 
 use self::admission::{Admit, admissible, is_planned};
+use self::stream::Stream;
 use super::context::Context;
 use super::hold::Gate;
 use super::preparation::{self, Budget, PlannedStop};
@@ -95,6 +96,11 @@ pub fn decide(cx: &mut Context) -> Option<Reason> {
         Admit::Later => None,
         Admit::Clear(why) => Some(refuse(cx, record, why)),
     }
+}
+
+/// Whether a request waits for a standby that lags or is not connected yet.
+pub fn awaits_catch_up(cx: &Context) -> bool {
+    catch_up::is_awaited(cx) || stream::is_awaited(cx)
 }
 
 /// Forgets the handover, because the lock is released for another cause.
@@ -214,6 +220,7 @@ fn remember(cx: &mut Context, record: &FailoverRecord) {
             given_up: false,
             killed: false,
             backlog: None,
+            no_stream_since: None,
             checkpoint: wants_checkpoint.then_some(FailoverCheckpoint::Due),
             may_choose_again,
         });
@@ -241,9 +248,6 @@ fn choose_and_stop(cx: &mut Context, record: &FailoverRecord) -> Option<Reason> 
     if others.is_empty() {
         return Some(refuse(cx, record, "there is no other member".into()));
     }
-    let asking = || Reason::HandoverPreparing {
-        what: "checking which members can take over".into(),
-    };
     let Some(round) = peers::once(cx, &others, since) else {
         return Some(asking());
     };
@@ -269,14 +273,34 @@ fn choose_and_stop(cx: &mut Context, record: &FailoverRecord) -> Option<Reason> 
         Err(_) if peers::is_response_due(cx, &others, since) => return Some(asking()),
         Err(nobody) => return Some(refuse(cx, record, nobody.refusal())),
     };
+    match stream::of_candidate(cx, record, (&round, &request), candidate) {
+        Stream::Ready(candidate) => Some(with_voters(cx, record, &round, &candidate)),
+        Stream::Awaited(what) => Some(Reason::HandoverPreparing { what }),
+        Stream::Missing(why) => Some(refuse(cx, record, why)),
+    }
+}
+
+fn asking() -> Reason {
+    Reason::HandoverPreparing {
+        what: "checking which members can take over".into(),
+    }
+}
+
+/// Continues with this candidate, unless a switchover would leave it without enough voters.
+fn with_voters(
+    cx: &mut Context,
+    record: &FailoverRecord,
+    round: &peers::Round,
+    candidate: &MemberName,
+) -> Reason {
     let lacking = cx
         .view()
         .filter(|_| record.is_switchover())
         .and_then(|view| election::lacks_voters(view, &cx.settings.cluster, round.answers()));
     match lacking {
-        Some(_) if !round.is_complete() => Some(asking()),
-        Some(why) => Some(refuse(cx, record, why)),
-        None => Some(announce_and_stop(cx, record, &candidate)),
+        Some(_) if !round.is_complete() => asking(),
+        Some(why) => refuse(cx, record, why),
+        None => announce_and_stop(cx, record, candidate),
     }
 }
 

@@ -39,6 +39,9 @@ pub struct Handover {
     /// The smallest lag of a lagging member in bytes, and when it was seen, while the handover waits for it.
     #[serde(default)]
     pub backlog: Option<(u64, MonoTime)>,
+    /// Since when the handover has waited for its candidate to stream.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub no_stream_since: Option<MonoTime>,
     /// The request has named no candidate, so this leader may choose another one, once.
     #[serde(default)]
     pub may_choose_again: bool,
