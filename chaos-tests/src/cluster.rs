@@ -320,6 +320,25 @@ impl Cluster {
         Ok(output)
     }
 
+    /// Makes a request whose result the caller reads from the cluster. Under faults an agent may refuse the request, or
+    /// complete it only after the command has ended.
+    ///
+    /// # Errors
+    /// When the command fails before it has made the request.
+    pub async fn ctl_asks(&self, args: &[&str]) -> Result<String> {
+        let (status, output) = self.ctl(args).await?;
+        let asked = [
+            "Failed: ",
+            "failed, details: ",
+            "falling back",
+            " instead of ",
+        ];
+        if !status.success() && !asked.iter().any(|text| output.contains(text)) {
+            bail!("{} exited with {status}:\n{output}", args.join(" "));
+        }
+        Ok(output)
+    }
+
     /// `GET /config` of any member that responds.
     ///
     /// # Errors

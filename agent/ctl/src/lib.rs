@@ -14,8 +14,8 @@
 //! | `roll`, `sites`, `procedure` | jobs with a plan: `roll`, `switchover-site`, `upgrade` and `restore` |
 //!
 //! Commands that show the state of the cluster work while either the agents or etcd are down. When an agent refuses a
-//! request, the command prints `Failed: …` and exits with status 0, as `patronictl` does, because scripts read the text.
-//! Only a `restart` of several members stops at the failure, with status 1.
+//! request, the command prints `Failed: …` as `patronictl` does, because scripts read the text. Unlike `patronictl`, it
+//! then exits with status 1: see `outcome`.
 
 mod access;
 mod actions;
@@ -26,6 +26,7 @@ mod doctor;
 mod error;
 mod keys;
 pub mod manual;
+mod outcome;
 mod output;
 mod procedure;
 mod query;
@@ -62,7 +63,11 @@ macro_rules! sayn {
 macro_rules! prose {
     ($($arg:tt)*) => { $crate::output::console::write(&$crate::output::terminal::Screen::of_output().prose(&format!($($arg)*))) };
 }
-use {prose, say, sayn};
+/// Prints a line about a failure on standard output, and makes the exit status 1. The command may continue.
+macro_rules! failed {
+    ($($arg:tt)*) => {{ $crate::outcome::fail(); $crate::say!($($arg)*) }};
+}
+use {failed, prose, say, sayn};
 
 /// The number of tokio worker threads, in addition to the thread that runs the command.
 const WORKERS: usize = 1;
@@ -86,15 +91,15 @@ pub fn main<Log>(start_log: impl FnOnce(&LogConfig) -> Log) -> ExitCode {
         .worker_threads(WORKERS)
         .enable_all()
         .build();
-    let outcome = match runtime {
+    let result = match runtime {
         Ok(runtime) => {
-            let outcome = runtime.block_on(async {
+            let result = runtime.block_on(async {
                 // A prompt blocks its thread, so another thread waits for Ctrl-C.
                 tokio::spawn(abort_on_interrupt());
                 run(cli).await
             });
             runtime.shutdown_background();
-            outcome
+            result
         }
         Err(source) => Err(CtlError::Io {
             what: String::from("failed to start the runtime"),
@@ -102,23 +107,19 @@ pub fn main<Log>(start_log: impl FnOnce(&LogConfig) -> Log) -> ExitCode {
         }),
     };
     drop(log);
-    match outcome {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(CtlError::Usage(err)) => err.exit(),
+    match &result {
         // The findings have been printed.
-        Err(CtlError::Failed) => ExitCode::FAILURE,
-        Err(CtlError::Aborted) => {
-            eprintln!("Aborted!");
-            ExitCode::FAILURE
-        }
+        Ok(()) | Err(CtlError::Failed) => {}
+        Err(CtlError::Usage(err)) => err.exit(),
+        Err(CtlError::Aborted) => eprintln!("Aborted!"),
         Err(err) => {
-            eprintln!("Error: {}", terminal::harmless(&chain(&err)));
+            eprintln!("Error: {}", terminal::harmless(&chain(err)));
             if let Some(advice) = err.advice() {
                 console::hint(advice);
             }
-            ExitCode::FAILURE
         }
     }
+    outcome::status(&result)
 }
 
 async fn abort_on_interrupt() {

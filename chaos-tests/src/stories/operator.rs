@@ -67,7 +67,7 @@ impl Repair {
         if words.first() != Some(&"resume") {
             words.push("--force");
         }
-        let done = stage.cluster.ctl_ok(&words).await;
+        let done = stage.cluster.ctl_asks(&words).await;
         done.map(drop).context(explained.clone())
     }
 }

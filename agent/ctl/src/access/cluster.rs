@@ -209,6 +209,15 @@ impl Cluster {
         }
     }
 
+    /// Fails the command if one of these names is not that of a member. The command may continue with the others.
+    pub fn report_unknown(&self, named: &[String]) {
+        for name in named.iter().filter(|name| self.member(name).is_none()) {
+            crate::outcome::fail();
+            let all = self.names();
+            crate::output::console::note(&format!("{name} is not a member; members: {all}"));
+        }
+    }
+
     /// The members with a role.
     pub fn with_role(&self, role: Role) -> Vec<(&MemberName, &MemberRecord)> {
         let leader_unless = |roles: &[&str]| {

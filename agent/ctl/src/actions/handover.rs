@@ -8,7 +8,7 @@ use crate::error::{CtlError, CtlResult, declined, says};
 use crate::output::console::{self, confirm, prompt};
 use crate::reports::members;
 use crate::roll::survey;
-use crate::{say, sayn};
+use crate::{failed, outcome, say, sayn};
 use garden_client::http::{HttpError, HttpResponse};
 use garden_config::value::python_repr;
 use garden_report::overview::{WayOut, differences};
@@ -330,27 +330,22 @@ async fn go(
     .collect();
     let asked = ask(session, cluster, &request);
     let answer = progress.during(session, &both, asked).await;
-    let (title, name) = (request.kind.title(), request.kind.name());
+    let title = request.kind.title();
     let answer = match answer {
         Ok(answer) => answer,
         Err(err) => {
             tracing::error!("{}", err.cause());
-            refuse_second_primary(cluster, &request)?;
-            tracing::warn!("Failing over to DCS");
-            write_key(cluster, &request).await?;
-            say!(
-                "{} Could not {name} using Patroni api, falling back to DCS",
-                console::timestamp()
-            );
-            sayn!("{}", members::table(cluster));
-            console::hint(after_fallback(cluster));
-            return Ok(());
+            return through_etcd(cluster, &request).await;
         }
     };
     let (code, body) = (answer.status.as_u16(), answer.text());
     match code {
         200 | 202 => {
             say!("{} {body}", console::timestamp());
+            // The agent responds with 200 even if another member than the candidate has taken over.
+            if body.contains("\" instead of \"") {
+                outcome::fail();
+            }
             crate::access::held::print(cluster).await;
             let mut now = cluster.read_again().await?;
             session.refresh(&mut now).await;
@@ -362,7 +357,7 @@ async fn go(
             }
         }
         _ => {
-            say!("{title} failed, details: {code}, {body}");
+            failed!("{title} failed, details: {code}, {body}");
             if body.to_lowercase().contains("status unknown") {
                 console::hint(
                     "the request may still be executed: check the leader with `gardenctl list` before you repeat it",
@@ -371,6 +366,24 @@ async fn go(
                 console::hint(&advice(cluster, &request, &body));
             }
         }
+    }
+    Ok(())
+}
+
+/// Makes the request if no agent has taken it.
+async fn through_etcd(cluster: &Cluster, request: &OperatorRequest) -> CtlResult<()> {
+    refuse_second_primary(cluster, request)?;
+    tracing::warn!("Failing over to DCS");
+    write_key(cluster, request).await?;
+    say!(
+        "{} Could not {} using Patroni api, falling back to DCS",
+        console::timestamp(),
+        request.kind.name()
+    );
+    sayn!("{}", members::table(cluster));
+    console::hint(after_fallback(cluster));
+    if request.scheduled.is_none() {
+        super::fallback::await_new_leader(cluster, request.candidate.as_deref()).await;
     }
     Ok(())
 }

@@ -6,22 +6,18 @@ use crate::access::preparation::await_archiver_of;
 use crate::access::progress::Progress;
 use crate::access::session::Session;
 use crate::actions::reinit_wait::wait_for_copies;
-use crate::actions::restarts;
+use crate::actions::restarts::{self, NOT_NOW};
 use crate::actions::select::{Chosen, Purpose, choose, confirmed, names};
 use crate::args::{Flush, Group, Reinit, Reload, Restart, Role};
-use crate::error::{CtlError, CtlResult, declined, says};
+use crate::error::{CtlResult, declined, says};
 use crate::output::console::{self, confirm, prompt};
-use crate::say;
+use crate::{failed, outcome, say};
 use clap::CommandFactory;
 use garden_report::rest::json::to_text;
 use garden_report::rest::stamp::Stamp;
 use hyper::Method;
 use proto::dcs::{Compare, FailoverRecord, Key, Op, Txn};
 use serde_json::{Map, json};
-
-/// An agent's response when it refuses a restart, because no restart is pending any more or because
-/// the leader must restart first (as when `max_connections` is lowered).
-const NOT_NOW: &str = "restart conditions are not satisfied";
 
 /// `restart`.
 pub async fn restart(session: &Session, args: Restart) -> CtlResult<()> {
@@ -203,44 +199,36 @@ pub async fn reload(session: &Session, args: Reload) -> CtlResult<()> {
     )?;
     confirmed(&chosen, force, Purpose::Reload)?;
     let wait = cluster.config.timing.loop_wait().as_secs();
-    let mut silent = false;
     for (name, record) in chosen {
         let answer = session.demand(name, record, Method::POST, "reload", None);
         let answer = match answer.await {
             Ok(answer) => answer,
             // Continue with the other members: a reload is harmless, and they may need it.
             Err(err) => {
-                say!("Failed: reload for member {name}, {}", err.cause());
+                failed!("Failed: reload for member {name}, {}", err.cause());
                 err.advice()
                     .filter(|_| err.is_stranger())
                     .inspect(|advice| console::hint(advice));
-                silent = true;
                 continue;
             }
         };
-        say!(
-            "{}",
-            match answer.status.as_u16() {
-                200 => format!("No changes to apply on member {name}"),
-                202 => format!(
-                    "Reload request received for member {name} and will be processed within {wait} seconds"
-                ),
-                code => format!(
-                    "Failed: reload for member {name}, status code={code}, ({})",
-                    answer.text()
-                ),
-            }
-        );
+        match answer.status.as_u16() {
+            200 => say!("No changes to apply on member {name}"),
+            202 => say!(
+                "Reload request received for member {name} and will be processed within {wait} seconds"
+            ),
+            code => failed!(
+                "Failed: reload for member {name}, status code={code}, ({})",
+                answer.text()
+            ),
+        }
         if answer.status.as_u16() == 401 {
             console::hint(&format!(
                 "if the password was changed, the agent expects the old one until it has reloaded: run `systemctl reload garden-agent` on {name}"
             ));
         }
     }
-    match silent {
-        true => Err(CtlError::Failed),
-        false => Ok(()),
-    }
+    Ok(())
 }
 
 /// `reinit`.
@@ -296,6 +284,7 @@ async fn reinit_one(
         say!("Failed: reinitialize for member {name}, status code={code}, ({text})");
         let busy = text.trim_end().ends_with(" already in progress");
         if !busy || force || !confirm("Do you want to cancel it and reinitialize anyway?")? {
+            outcome::fail();
             return Ok(false);
         }
         cancel = true;
@@ -360,7 +349,7 @@ async fn accept_gap(session: &Session, args: &Flush) -> CtlResult<()> {
             .await?;
         match answer.status.as_u16() {
             200 | 404 => say!("Success: flush archive-gap for member {name}"),
-            code => say!(
+            code => failed!(
                 "Failed: flush archive-gap for member {name}, status code={code}, ({})",
                 answer.text()
             ),
@@ -387,10 +376,16 @@ async fn flush_one(session: &Session, member: Chosen<'_>, quiet: Quiet) -> CtlRe
             say!("Success: restart cancelled for member {name}")
         }
         200 => say!("Success: flush scheduled restart for member {name}"),
-        code => say!(
-            "Failed: flush scheduled restart for member {name}, status code={code}, ({})",
-            answer.text()
-        ),
+        code => {
+            say!(
+                "Failed: flush scheduled restart for member {name}, status code={code}, ({})",
+                answer.text()
+            );
+            // Otherwise the request for the new schedule follows, and its response counts.
+            if quiet == Quiet::Never {
+                outcome::fail();
+            }
+        }
     }
     Ok(())
 }
@@ -403,11 +398,7 @@ async fn flush_switchover(session: &Session, scope: &str, group: Group) -> CtlRe
         .as_ref()
         .is_some_and(|r| r.scheduled_at.is_some());
     if !scheduled {
-        match cancel_preparation(session, &cluster).await {
-            Some(text) => say!("Success: {text}"),
-            None => say!("No pending scheduled switchover"),
-        }
-        return Ok(());
+        return cancel_preparation(session, &cluster).await;
     }
     for (name, record) in cluster.leader_first() {
         let answer = session.demand(name, record, Method::DELETE, "switchover", None);
@@ -421,7 +412,7 @@ async fn flush_switchover(session: &Session, scope: &str, group: Group) -> CtlRe
         };
         match answer.status.as_u16() {
             200 => say!("Success: {}", answer.text()),
-            404 => say!("Failed: {}", answer.text()),
+            404 => failed!("Failed: {}", answer.text()),
             code => {
                 say!(
                     "Failed: member={name}, status_code={code}, ({})",
@@ -440,13 +431,22 @@ async fn flush_switchover(session: &Session, scope: &str, group: Group) -> CtlRe
     clear_switchover(&cluster).await
 }
 
-/// The leader's response if it has cancelled a switchover. Only the leader knows whether its primary still runs.
-async fn cancel_preparation(session: &Session, cluster: &Cluster) -> Option<String> {
-    cluster.view.failover.as_ref()?;
-    let (name, leader) = cluster.leader_member()?;
+/// Asks the leader to cancel a switchover that has begun. Only the leader knows whether its primary still runs.
+async fn cancel_preparation(session: &Session, cluster: &Cluster) -> CtlResult<()> {
+    const NONE: &str = "No pending scheduled switchover";
+    let (Some(_), Some((name, leader))) = (&cluster.view.failover, cluster.leader_member()) else {
+        say!("{NONE}");
+        return Ok(());
+    };
     let request = session.demand(name, leader, Method::DELETE, "switchover", None);
-    let response = request.await.ok()?;
-    response.status.is_success().then(|| response.text())
+    let response = request.await?;
+    let text = response.text();
+    match response.status.as_u16() {
+        200 => say!("Success: {text}"),
+        404 => say!("{NONE}"),
+        code => failed!("Failed: member={name}, status_code={code}, ({text})"),
+    }
+    Ok(())
 }
 
 async fn clear_switchover(cluster: &Cluster) -> CtlResult<()> {
@@ -460,5 +460,11 @@ async fn clear_switchover(cluster: &Cluster) -> CtlResult<()> {
             FailoverRecord::value(None, None, None),
         )],
     );
-    cluster.commit(&txn).await.map(|_| ())
+    match cluster.commit(&txn).await? {
+        true => Ok(()),
+        false => says(
+            "the switchover was not cancelled, because its request has changed meanwhile",
+            "check `gardenctl list`, and repeat the command if a switchover is still scheduled",
+        ),
+    }
 }

@@ -1,5 +1,6 @@
 //! Commands that show the members, ask for a confirmation, and then act.
 
+mod fallback;
 pub mod handover;
 pub mod member_actions;
 mod old_primary;

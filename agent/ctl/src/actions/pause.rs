@@ -9,7 +9,7 @@ use crate::error::{CtlError, CtlResult, declined, says};
 use crate::output::console::{self, confirm};
 use crate::reports::members;
 use crate::sites::by_hand;
-use crate::{say, sayn};
+use crate::{failed, say, sayn};
 use garden_report::rest::json::to_text;
 use hyper::Method;
 use proto::ids::{MemberName, Revision};
@@ -67,14 +67,14 @@ async fn set(session: &Session, args: Pause, wanted: bool, through_primary: bool
                 } else {
                     None
                 };
-                say!(
-                    "{}",
-                    unaware.unwrap_or_else(|| format!("Success: cluster management is {done}"))
-                );
+                match unaware {
+                    Some(text) => failed!("{text}"),
+                    None => say!("Success: cluster management is {done}"),
+                }
                 return Ok(());
             }
             Ok(answer) => {
-                say!(
+                failed!(
                     "Failed: {verb} cluster management status code={}, ({})",
                     answer.status.as_u16(),
                     answer.text()

@@ -7,7 +7,7 @@ use crate::access::session::{QUESTION_LIMIT, Session};
 use crate::actions::select::Chosen;
 use crate::error::{CtlResult, says};
 use crate::roll::survey;
-use crate::say;
+use crate::{failed, say};
 use garden_client::http::HttpResponse;
 use garden_report::rest::MemberReport;
 use hyper::Method;
@@ -19,6 +19,10 @@ use std::time::{Duration, Instant};
 
 /// How long the standbys may take to stream again, counted from the last progress of replay.
 const STREAM_LIMIT: Duration = Duration::from_secs(300);
+
+/// An agent's response if `--pending` or `--pg-version` does not apply to its member. That is the case if no restart is
+/// pending any more, or if the leader must restart first (as when `max_connections` is lowered).
+pub const NOT_NOW: &str = "restart conditions are not satisfied";
 
 /// Pause between two checks.
 const POLL: Duration = Duration::from_millis(200);
@@ -38,18 +42,16 @@ pub async fn update_pending(session: &Session, cluster: &mut Cluster) {
 
 /// Prints the result of one request, in the words of `patronictl`.
 pub fn report(name: &MemberName, answer: &HttpResponse) {
-    say!(
-        "{}",
-        match answer.status.as_u16() {
-            200 => format!("Success: restart on member {name}"),
-            202 => format!("Success: restart scheduled on member {name}"),
-            409 => format!("Failed: another restart is already scheduled on member {name}"),
-            code => format!(
-                "Failed: restart for member {name}, status code={code}, ({})",
-                answer.text()
-            ),
-        }
-    );
+    let (code, text) = (answer.status.as_u16(), answer.text());
+    let refusal = format!("Failed: restart for member {name}, status code={code}, ({text})");
+    match code {
+        200 => say!("Success: restart on member {name}"),
+        202 => say!("Success: restart scheduled on member {name}"),
+        409 => failed!("Failed: another restart is already scheduled on member {name}"),
+        // The operator has asked for no restart of such a member.
+        _ if text.contains(NOT_NOW) => say!("{refusal}"),
+        _ => failed!("{refusal}"),
+    }
 }
 
 /// The error after a failed restart, with PostgreSQL's reason if the agent has it.

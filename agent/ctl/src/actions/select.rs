@@ -5,7 +5,7 @@ use crate::args::Role;
 use crate::error::{CtlResult, declined, says};
 use crate::output::console::{self, confirm, prompt};
 use crate::reports::members;
-use crate::sayn;
+use crate::{outcome, sayn};
 
 pub use crate::access::cluster::Chosen;
 
@@ -60,6 +60,7 @@ pub fn choose<'c>(
         return Ok(candidates);
     }
     if force {
+        outcome::fail();
         console::note("nothing is done: --force needs the name of a member");
         return Ok(Vec::new());
     }
@@ -82,6 +83,7 @@ pub fn choose<'c>(
 }
 
 /// The named members that are candidates. As in `patronictl`, other names are skipped if at least one name matches.
+/// That fails the command, unless the operator has excluded the member with `--role`.
 fn among<'c>(
     cluster: &Cluster,
     named: &[String],
@@ -89,13 +91,19 @@ fn among<'c>(
     role: Role,
     purpose: Purpose,
 ) -> CtlResult<Vec<Chosen<'c>>> {
-    for name in named.iter().filter(|name| cluster.member(name).is_none()) {
-        let all = cluster.names();
-        console::note(&format!("{name} is not a member; members: {all}"));
-    }
+    cluster.report_unknown(named);
     let is_named = |(name, _): &Chosen<'_>| named.iter().any(|wanted| name.as_str() == wanted);
     let chosen: Vec<Chosen<'c>> = candidates.iter().copied().filter(is_named).collect();
     if !chosen.is_empty() {
+        let is_skipped = |name: &&String| chosen.iter().all(|(one, _)| one.as_str() != *name);
+        for name in named.iter().filter(is_skipped) {
+            if purpose == Purpose::Reinitialize && cluster.member(name).is_some() {
+                outcome::fail();
+                console::note(&format!(
+                    "{name} is not a replica, so it is not reinitialized"
+                ));
+            }
+        }
         return Ok(chosen);
     }
     let text = match purpose {

@@ -107,11 +107,13 @@ async fn cost(session: &Session, cluster: &Cluster) -> Result<f64, String> {
         let database = session.config().database.as_deref().unwrap_or(DATABASE);
         let client = postgres::direct(&[host], port, database, &login(session))
             .await
+            .inspect_err(|_| crate::outcome::fail())
             .map_err(|err| format!("{}: {err}", leader.0))?;
         measure(&client, &standbys, config.synchronous_node_count).await
     };
     let measured = tokio::time::timeout(LIMIT, measured).await;
     measured.map_err(|_| {
+        crate::outcome::fail();
         format!(
             "the measurement timed out after {}",
             proto::time::human(LIMIT)

@@ -34,7 +34,12 @@ impl Evidence {
 
     /// For a check that needs both.
     pub fn and(mut self, other: Self) -> Self {
-        self.gaps.extend(other.gaps);
+        for (name, why) in other.gaps {
+            // What a member cannot send must not hide what it has not sent.
+            if why != OLDER || !self.gaps.contains_key(&name) {
+                self.gaps.insert(name, why);
+            }
+        }
         self.lacks_etcd |= other.lacks_etcd;
         self
     }
@@ -49,6 +54,15 @@ impl Evidence {
     pub fn of_current_agents(mut self) -> Self {
         self.gaps.retain(|_, why| ![PATRONI, OLDER].contains(why));
         self
+    }
+
+    /// Whether data is missing that a member or etcd should have sent. Patroni and older agents cannot send all data.
+    pub fn is_unanswered(&self) -> bool {
+        self.lacks_etcd
+            || self
+                .gaps
+                .values()
+                .any(|why| ![PATRONI, OLDER].contains(why))
     }
 
     /// A sentence that says what is missing; `None` if nothing is.

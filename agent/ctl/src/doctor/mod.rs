@@ -1,5 +1,5 @@
 //! `doctor`: checks a cluster for current and imminent problems. On a terminal, passed checks are shown only with
-//! `--all`. The exit status is 1 only if a problem needs immediate attention.
+//! `--all`. The exit status is 1 if a problem needs immediate attention, or if a check was refused or not answered.
 //!
 //! ```text
 //! configuration, records in etcd, answers of the agents ─▶ checks ─▶ findings ─▶ a table
@@ -48,7 +48,7 @@ use proto::core::reason::with_advice;
 use proto::dcs::{MemberRecord, RecordState};
 use proto::ids::MemberName;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal;
 use std::time::Duration;
 use store::Store;
@@ -64,7 +64,9 @@ const LOGINS_LIMIT: Duration = Duration::from_secs(7);
 pub enum Level {
     /// The check has passed.
     Ok,
-    /// The check could not be made, or not for every member.
+    /// The check does not exist for some members, such as those of Patroni, and has passed for the others.
+    Inapplicable,
+    /// The check was refused or not answered, at least for one member. It may hide a failure.
     Unchecked,
     /// A problem that is not urgent.
     Warn,
@@ -76,7 +78,7 @@ impl Level {
     fn name(self) -> &'static str {
         match self {
             Self::Ok => "OK",
-            Self::Unchecked => "SKIP",
+            Self::Inapplicable | Self::Unchecked => "SKIP",
             Self::Warn => "WARN",
             Self::Fail => "FAIL",
         }
@@ -195,14 +197,16 @@ pub async fn doctor(session: &Session, args: Doctor) -> CtlResult<()> {
     let mut cluster = look().await?;
     let mut findings = examine(session, &mut cluster).await?;
     // Repeat the checks if the leader changed while they ran. An unresponsive member delays them
-    // long enough for a failover to complete.
-    if has_another_leader(&cluster).await {
+    // long enough for a failover to complete. One slow response must not fail a healthy cluster either.
+    let has = |findings: &[Finding], level| findings.iter().any(|one| one.level == level);
+    let is_unclear = has(&findings, Level::Unchecked) && !has(&findings, Level::Fail);
+    if is_unclear || has_another_leader(&cluster).await {
         cluster = look().await?;
         findings = examine(session, &mut cluster).await?;
     }
     let failures = versions::next_start(session, &cluster).await;
     members::add_start_failures(&mut findings, failures);
-    let failed = findings.iter().any(|finding| finding.level == Level::Fail);
+    let failed = has(&findings, Level::Fail) || has(&findings, Level::Unchecked);
     match args.format {
         Format::Pretty => print(&cluster, findings, args.all),
         format => sayn!("{}", documents(&findings).render(format, Empty::Null)),
@@ -221,7 +225,7 @@ fn documents(findings: &[Finding]) -> Sheet {
         vec![
             json!(one.check),
             json!(one.level.name()),
-            json!(one.level != Level::Unchecked),
+            json!(![Level::Inapplicable, Level::Unchecked].contains(&one.level)),
             json!(one.text),
         ]
     };
@@ -235,7 +239,13 @@ fn documents(findings: &[Finding]) -> Sheet {
 }
 
 fn print(cluster: &Cluster, mut findings: Vec<Finding>, all: bool) {
-    if findings.iter().all(|finding| finding.level < Level::Warn) && !all {
+    let unchecked = findings.iter().filter(|one| one.level == Level::Unchecked);
+    let unchecked: BTreeSet<&str> = unchecked.map(|finding| finding.check).collect();
+    if findings
+        .iter()
+        .all(|finding| finding.level < Level::Unchecked)
+        && !all
+    {
         let (scope, names) = (&cluster.scope, cluster.names());
         let checked = findings
             .iter()
@@ -263,6 +273,11 @@ fn print(cluster: &Cluster, mut findings: Vec<Finding>, all: bool) {
             "{}",
             table(&findings).draw(Some(&caption), Screen::of_output())
         );
+    }
+    // `migrate-node` reads this line.
+    if !unchecked.is_empty() {
+        let names = Vec::from_iter(unchecked).join(", ");
+        crate::prose!("Checks that were refused or not answered, and may hide a problem: {names}.");
     }
 }
 

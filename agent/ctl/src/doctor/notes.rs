@@ -6,6 +6,7 @@ use super::{Finding, Level};
 /// The levels that a check may choose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Concern {
+    /// The check was refused or not answered, which makes the exit status 1. A feature that is not in use is no concern.
     Unchecked,
     Warn,
     Fail,
@@ -40,15 +41,19 @@ impl Notes {
     /// Adds `OK` with this text, or `SKIP` if the evidence is incomplete.
     pub fn pass(&mut self, check: &'static str, evidence: Evidence, text: impl Into<String>) {
         let (level, text) = match evidence.shortfall() {
-            Some(missing) => (Level::Unchecked, missing),
+            Some(missing) if evidence.is_unanswered() => (Level::Unchecked, missing),
+            Some(missing) => (Level::Inapplicable, missing),
             None => (Level::Ok, text.into()),
         };
         self.0.push(Finding { check, level, text });
     }
 
-    /// As [`Self::pass`], unless this check has a finding already.
+    /// As [`Self::pass`], unless this check has a finding already. A warning about one member does not hide that
+    /// another member has not answered.
     pub fn else_pass(&mut self, check: &'static str, evidence: Evidence, text: impl Into<String>) {
-        if !self.has(check) {
+        let mut found = self.0.iter().filter(|finding| finding.check == check);
+        let only_warns = found.all(|finding| finding.level == Level::Warn);
+        if !self.has(check) || (only_warns && evidence.is_unanswered()) {
             self.pass(check, evidence, text);
         }
     }

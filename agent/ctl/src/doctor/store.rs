@@ -144,8 +144,8 @@ fn report(
     history(servers, keeps_history, notes);
     if servers.iter().any(is_denied) && !notes.has(CHECK) {
         notes.add(CHECK, Concern::Unchecked,
-            "all its servers answer. This user may not see their status, so check their space as root with `etcdctl \
-             endpoint status`",
+            "all its servers answer. This user may not see their status, so their space was not checked: run doctor \
+             with etcd's user root in PATRONI_ETCD3_USERNAME and PATRONI_ETCD3_PASSWORD",
         );
     }
     notes.else_pass(CHECK, evidence, "all its servers answer and have space");

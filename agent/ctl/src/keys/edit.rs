@@ -61,10 +61,10 @@ pub async fn edit(session: &Session, args: EditConfig) -> CtlResult<()> {
         .any(|f| f.as_deref() == Some("-"));
     if from_stdin && !args.force {
         say!("Use --force option to apply changes");
-        return Ok(());
+        return Err(CtlError::Failed);
     }
     if !args.force && !confirm("Apply these changes?")? {
-        return Ok(());
+        return Err(CtlError::Failed);
     }
     let txn = Txn::when(
         vec![Compare::Unchanged(Key::Config, modified)],

@@ -5,7 +5,7 @@ use crate::access::session::{QUESTION_LIMIT, Session};
 use crate::args::{History, OneCluster, Role, Version};
 use crate::error::{CtlResult, chain, says};
 use crate::output::table::{Column, Empty, Sheet};
-use crate::{say, sayn};
+use crate::{failed, say, sayn};
 use garden_client::http::HttpError;
 use garden_config::yaml;
 use garden_report::rest::MemberReport;
@@ -93,20 +93,22 @@ pub async fn version(session: Option<&Session>, args: Version, own: &str) -> Ctl
     };
     say!("");
     let cluster = session.look(name, args.group).await?;
+    cluster.report_unknown(&args.member_names);
     let wanted =
         |name: &str| args.member_names.is_empty() || args.member_names.iter().any(|m| m == name);
     for (name, record) in cluster.members().filter(|(name, _)| wanted(name.as_str())) {
         if record.api_url.is_none() {
             continue;
         }
-        let shown = match document(session, record, None).await {
-            Ok(status) => match member_version(&status) {
-                Some(version) => version + &agent_version(session, record).await,
-                None => String::from("failed to get version: the response contains no version"),
-            },
-            Err(why) => format!("failed to get version: {}", chain(&why)),
-        };
-        say!("{name}: {shown}");
+        let status = document(session, record, None).await;
+        match status.as_ref().map(member_version) {
+            Ok(Some(version)) => {
+                let agent = agent_version(session, record).await;
+                say!("{name}: {version}{agent}");
+            }
+            Ok(None) => failed!("{name}: failed to get version: the response contains no version"),
+            Err(why) => failed!("{name}: failed to get version: {}", chain(why)),
+        }
     }
     Ok(())
 }

@@ -205,7 +205,7 @@ impl Run<'_> {
                 Ok(leader) => self.resume_clients(&leader).await,
                 // The cluster may have had no primary before the restore either.
                 Err(err) => {
-                    say!("{err}");
+                    crate::failed!("{err}");
                     self.poolers().resume(self.agents.session).await
                 }
             }

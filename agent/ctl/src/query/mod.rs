@@ -13,7 +13,7 @@ use crate::output::console;
 use crate::output::table::{Column, Empty, Sheet};
 use crate::output::terminal::{Screen, harmless};
 use crate::reports::members::again;
-use crate::sayn;
+use crate::{outcome, sayn};
 use clap::CommandFactory;
 use proto::dcs::MemberRecord;
 use serde_json::Value;
@@ -38,7 +38,7 @@ pub async fn query(session: &Session, args: Query) -> CtlResult<()> {
             "use one of them",
         );
     }
-    let sql = sql(&args)?;
+    let (sql, format) = (sql(&args)?, format(&args.format)?);
     let password = if args.password {
         Some(console::secret("Password")?)
     } else {
@@ -59,7 +59,7 @@ pub async fn query(session: &Session, args: Query) -> CtlResult<()> {
                 failure(format!("ERROR, SQLSTATE: {why}"))
             }
         };
-        print_result(&args, names, rows);
+        print_result(&args, format, names, rows);
         if !again(args.watch).await {
             return Ok(());
         }
@@ -86,17 +86,37 @@ fn sql(args: &Query) -> CtlResult<String> {
     }
 }
 
-/// The text of a file; `-` is standard input.
+fn format(name: &str) -> CtlResult<Format> {
+    match name {
+        "pretty" => Ok(Format::Pretty),
+        "tsv" => Ok(Format::Tsv),
+        "json" => Ok(Format::Json),
+        "yaml" | "yml" => Ok(Format::Yaml),
+        _ => {
+            let text = format!("--format {name:?} is not one of pretty, tsv, json, yaml");
+            let kind = clap::error::ErrorKind::InvalidValue;
+            Err(Cli::command().error(kind, text).into())
+        }
+    }
+}
+
+/// The text of a file; `-` is standard input. A long text is refused: its first part could be a `DELETE` without `WHERE`.
 fn read_sql(file: &Path) -> std::io::Result<String> {
-    let mut text = String::new();
+    let mut bytes = Vec::new();
     if file.as_os_str() == "-" {
         let stdin = std::io::stdin().lock();
-        stdin.take(SQL_BYTES_MAX).read_to_string(&mut text)?;
+        stdin.take(SQL_BYTES_MAX + 1).read_to_end(&mut bytes)?;
     } else {
         let file = std::fs::File::open(file)?;
-        file.take(SQL_BYTES_MAX).read_to_string(&mut text)?;
+        file.take(SQL_BYTES_MAX + 1).read_to_end(&mut bytes)?;
     }
-    Ok(text)
+    if bytes.len() as u64 > SQL_BYTES_MAX {
+        return Err(std::io::Error::other(format!(
+            "the size limit of SQL is {} MiB, so nothing was run; use psql",
+            SQL_BYTES_MAX >> 20
+        )));
+    }
+    String::from_utf8(bytes).map_err(std::io::Error::other)
 }
 
 fn no_connection(args: &Query) -> String {
@@ -107,8 +127,14 @@ fn no_connection(args: &Query) -> String {
     }
 }
 
-/// An error message as a result with one row and no column names.
+/// Fails the command, and returns the error message as a result.
 fn failure(text: String) -> Table {
+    outcome::fail();
+    message(text)
+}
+
+/// A result with one row and no column names.
+fn message(text: String) -> Table {
     (
         Vec::new(),
         vec![vec![
@@ -158,7 +184,7 @@ async fn run(client: &Client, sql: &str) -> Table {
     };
     let Some((names, rows)) = last_result(messages) else {
         console::note("the last statement was executed, and returns no rows");
-        return failure(String::from("ERROR, SQLSTATE: no results to fetch"));
+        return message(String::from("ERROR, SQLSTATE: no results to fetch"));
     };
     // The types are requested after execution, because the last statement may use objects that earlier ones create.
     let types: Vec<Type> = match client.prepare(statement::last(sql)).await {
@@ -203,15 +229,7 @@ fn last_result(messages: Vec<SimpleQueryMessage>) -> Option<Texts> {
     last
 }
 
-fn print_result(args: &Query, names: Vec<String>, rows: Vec<Vec<Cell>>) {
-    let format = match args.format.as_str() {
-        "pretty" => Format::Pretty,
-        "tsv" => Format::Tsv,
-        "json" => Format::Json,
-        "yaml" | "yml" => Format::Yaml,
-        // `patronictl` prints nothing for an unknown format.
-        _ => return,
-    };
+fn print_result(args: &Query, format: Format, names: Vec<String>, rows: Vec<Vec<Cell>>) {
     let shown = |cell: &Cell| match format {
         Format::Pretty | Format::Tsv => Value::from(cell.text()),
         Format::Json => cell.json(),

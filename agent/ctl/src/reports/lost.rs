@@ -84,9 +84,12 @@ async fn add_tables_and_paths(session: &Session, cluster: &Cluster, records: &mu
         match (tails, records.documents.get_mut(&name)) {
             (Ok(tails), Some(report)) => report.lost = Some(tails),
             (Ok(_), None) => {}
-            (Err(why), _) => console::note(&format!(
-                "the tables and paths of {name} are missing: {why}"
-            )),
+            (Err(why), _) => {
+                crate::outcome::fail();
+                console::note(&format!(
+                    "the tables and paths of {name} are missing: {why}"
+                ));
+            }
         }
     }
 }

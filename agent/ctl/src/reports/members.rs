@@ -81,6 +81,7 @@ async fn read(
     let configured: Vec<String> = session.scope().map(str::to_owned).into_iter().collect();
     let names = if named.is_empty() { &configured } else { named };
     if names.is_empty() {
+        crate::outcome::fail();
         tracing::warn!("Listing members: No cluster names were provided");
     }
     let (mut text, mut trouble) = (String::new(), Vec::new());

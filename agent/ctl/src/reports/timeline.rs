@@ -4,7 +4,7 @@ use crate::access::cluster::Cluster;
 use crate::access::records::Records;
 use crate::access::session::Session;
 use crate::args::Timeline;
-use crate::error::CtlResult;
+use crate::error::{CtlError, CtlResult};
 use crate::output::table::{Column, Sheet};
 use crate::output::terminal::Screen;
 use crate::{prose, sayn};
@@ -22,7 +22,7 @@ pub async fn timeline(session: &Session, args: Timeline) -> CtlResult<()> {
     let records = Records::fetch(session, &cluster, args.limit).await;
     if !records.has_journal {
         prose!("No journal of cluster {} could be read", cluster.scope);
-        return Ok(());
+        return Err(CtlError::Failed);
     }
     let Some(change) = change::last_change(records.entries.clone()) else {
         prose!(

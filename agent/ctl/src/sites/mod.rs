@@ -302,7 +302,7 @@ impl Run<'_> {
             Some(Stage::Committed(_)) => {
                 say!("No commit was lost. Take a full backup in the other site now.")
             }
-            _ => say!(
+            _ => crate::failed!(
                 "Another command has promoted the other site, so commits may be lost. `gardenctl lost` shows them."
             ),
         }

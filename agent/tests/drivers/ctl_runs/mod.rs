@@ -2,6 +2,7 @@
 
 mod commands;
 mod dsn;
+mod exit_status;
 mod overridden;
 mod query;
 mod strangers;

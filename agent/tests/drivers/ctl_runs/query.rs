@@ -106,6 +106,7 @@ fn values_are_printed_as_patronictl_prints_them() {
             "{made:?}"
         );
         assert!(made.stderr.contains("was executed"), "{made:?}");
+        assert_eq!(made.code, Some(0), "{made:?}");
         pipes_and_errors(&stage);
     });
 }
@@ -117,6 +118,9 @@ fn pipes_and_errors(stage: &Stage) {
     let wrong = stage.gardenctl(&args, "selec 7");
     assert!(wrong.stdout.ends_with("SQLSTATE: 42601\n"), "{wrong:?}");
     assert!(wrong.stderr.contains("\"selec\""), "{wrong:?}");
+    assert_eq!(wrong.code, Some(1), "{wrong:?}");
+    let no_database = stage.gardenctl(&["query", "-d", "absent", "-c", "select 1"], "");
+    assert_eq!(no_database.code, Some(1), "{no_database:?}");
     let quoted = stage.gardenctl(&args, "select (chr(27) || '[2J')::int");
     assert!(quoted.stderr.contains("\u{fffd}[2J"), "{quoted:?}");
 }

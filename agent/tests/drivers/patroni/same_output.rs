@@ -58,6 +58,18 @@ fn error_lines(outcome: &Outcome) -> Vec<&str> {
     outcome.stderr.lines().filter(said).collect()
 }
 
+/// Whether the output shows a failure after which `patronictl` exits with 0, and gardenctl with 1.
+fn shows_a_failure(args: &[&str], outcome: &Outcome) -> bool {
+    let (out, err) = (&outcome.stdout, &outcome.stderr);
+    let texts = ["Failed: ", "failed, details: ", "Use --force"];
+    let notes = ["nothing is done", "is not a replica", "was not carried out"];
+    // The agents have refused, but the request was deleted in etcd.
+    let recovered = args.contains(&"flush") && out.contains("Could not find any accessible member");
+    (texts.iter().any(|text| out.contains(text)) && !recovered)
+        || notes.iter().any(|text| err.contains(text))
+        || out.ends_with("Apply these changes? [y/N]: ")
+}
+
 /// Runs one command with both programs, on the same cluster.
 struct Comparison<'s> {
     stage: &'s Stage,
@@ -79,7 +91,11 @@ impl Comparison<'_> {
         let about = format!("{args:?} <<< {input:?}\ntheir stderr: {}", theirs.stderr);
         let shown = |outcome: &Outcome| without_times(&outcome.stdout);
         assert_eq!(shown(&ours), shown(&theirs), "standard output of {about}");
-        assert_eq!(ours.code, theirs.code, "exit code of {about}");
+        let code = match shows_a_failure(args, &ours) {
+            true => Some(1),
+            false => theirs.code,
+        };
+        assert_eq!(ours.code, code, "exit code of {about}");
         assert_eq!(
             error_lines(&ours),
             error_lines(&theirs),

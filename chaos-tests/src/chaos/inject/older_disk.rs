@@ -98,7 +98,7 @@ pub(super) async fn accept_loss(cluster: &Cluster, held: &mut Held) -> Result<()
     .await?;
     println!("    all disks were reverted: manual failover to {best}");
     cluster
-        .ctl_ok(&["failover", SCOPE, "--candidate", &best, "--force"])
+        .ctl_asks(&["failover", SCOPE, "--candidate", &best, "--force"])
         .await?;
     Ok(())
 }

@@ -80,7 +80,7 @@ impl OperatorFault {
         let standby = scene.member(Who::Standby)?.name.clone();
         let switchover = ["switchover", SCOPE, "--leader", &leader, "--force"];
         match self {
-            Self::Switchover => cluster.ctl_ok(&switchover).await.map(|_| ()),
+            Self::Switchover => cluster.ctl_asks(&switchover).await.map(|_| ()),
             Self::SwitchoverTwice => twice(scene, &switchover).await,
             Self::SwitchoverToDead => to_dead(scene, &switchover, &standby).await,
             Self::SwitchoverToStopped => {
@@ -93,11 +93,11 @@ impl OperatorFault {
                 let flag = cluster.dir().join(HANG);
                 std::fs::write(&flag, "").context("make callbacks hang")?;
                 scene.held.files.push(flag);
-                cluster.ctl_ok(&switchover).await.map(|_| ())
+                cluster.ctl_asks(&switchover).await.map(|_| ())
             }
             Self::ForcedFailover => {
                 let args = ["failover", SCOPE, "--candidate", &standby, "--force"];
-                cluster.ctl_ok(&args).await.map(|_| ())
+                cluster.ctl_asks(&args).await.map(|_| ())
             }
             Self::FailoverFromStopped => from_stopped(scene).await,
             Self::Pause => pause(scene).await,
@@ -128,11 +128,11 @@ impl OperatorFault {
             }
             Self::Restart => {
                 let args = ["restart", SCOPE, &leader, "--force"];
-                cluster.ctl_ok(&args).await.map(|_| ())
+                cluster.ctl_asks(&args).await.map(|_| ())
             }
             Self::Reinit => {
                 let args = ["reinit", SCOPE, &standby, "--force"];
-                cluster.ctl_ok(&args).await.map(|_| ())
+                cluster.ctl_asks(&args).await.map(|_| ())
             }
             Self::ModeChange => {
                 scene.held.mode_changed = true;
@@ -148,7 +148,7 @@ pub(super) async fn order_failover(scene: &Fixture<'_>) -> Result<()> {
     tokio::time::sleep(NOTICING).await;
     let standby = &scene.member(Who::Standby)?.name;
     let args = ["failover", SCOPE, "--candidate", standby, "--force"];
-    scene.cluster.ctl_ok(&args).await.map(|_| ())
+    scene.cluster.ctl_asks(&args).await.map(|_| ())
 }
 
 /// While this file exists, the callbacks of all members hang.
@@ -183,10 +183,8 @@ async fn twice(scene: &Fixture<'_>, switchover: &[&str]) -> Result<()> {
     };
     let one = [switchover, &["--candidate", one]].concat();
     let other = [switchover, &["--candidate", other]].concat();
-    let (one, other) = tokio::join!(scene.cluster.ctl(&one), scene.cluster.ctl(&other));
-    let (one, other) = (one?.0.success(), other?.0.success());
-    ensure!(one || other, "both switchovers were refused");
-    Ok(())
+    let (one, other) = tokio::join!(scene.cluster.ctl_asks(&one), scene.cluster.ctl_asks(&other));
+    one.or(other).map(drop)
 }
 
 pub(super) async fn pause(scene: &mut Fixture<'_>) -> Result<()> {

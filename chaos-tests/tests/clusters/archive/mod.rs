@@ -150,7 +150,7 @@ fn a_standby_keeps_what_fits_and_the_rest_is_reported_until_it_is_accepted() {
             .ctl_ok(&["flush", "garden", "archive-gap", "--force"])
             .await?;
         // The lost member cannot confirm that all is well.
-        reports(&cluster, 0, &[("SKIP", "| archive ")]).await?;
+        reports(&cluster, 1, &[("SKIP", "| archive ")]).await?;
         wait::until("the removal of the copies", SETTLE_LIMIT, || async {
             (!copies.join(&names[0]).exists())
                 .then_some(())

@@ -49,7 +49,8 @@ fn a_restart_and_a_switchover_can_be_cancelled_until_the_stop() {
                     .map(drop)
             };
             let request = [what, "garden", more, "--force"];
-            let printed = in_checkpoint(&scene, cluster.ctl_ok(&request), cancel).await?;
+            let (status, printed) = in_checkpoint(&scene, cluster.ctl(&request), cancel).await?;
+            ensure!(status.code() == Some(1), "{status}: {printed}");
             ensure!(printed.contains("cancelled"), "{printed}");
         }
         cluster.steady(Duration::from_secs(2), SETTLE_LIMIT).await?;
@@ -158,7 +159,7 @@ fn a_requested_failover_waits_neither_for_the_preparation_nor_for_the_shutdown_c
         scene.lists("node2,node3").await?;
         let switchover = scene
             .cluster
-            .ctl_ok(&["switchover", "--force", "--candidate=node2"]);
+            .ctl_asks(&["switchover", "--force", "--candidate=node2"]);
         let failover = async {
             scene
                 .cluster

@@ -245,7 +245,7 @@ impl<'c> Host<'c> {
             status.success(),
             "it ended with {status}:\n{said}\n{output}"
         );
-        // gardenctl exits with 0 even if an agent has refused.
+        // A pipe hides the exit status, and patronictl exits with 0 after a refusal.
         let refused = output.contains("failed, details:") || output.contains("Failed:");
         ensure!(!refused, "refused:\n{said}\n{output}");
         Ok(())

@@ -112,7 +112,6 @@ fn a_patroni_cluster_is_replaced_node_by_node_and_rolled_back() {
     });
 }
 
-/// `gardenctl` ends with status 0 when the agent refuses, as `patronictl` does.
 async fn a_refused_switchover_ends_the_script(
     cluster: &Cluster,
     systemd: &Systemd,

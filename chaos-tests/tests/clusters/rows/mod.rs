@@ -55,9 +55,7 @@ where
 async fn refused(cluster: &Cluster, words: &[&str]) -> Result<String> {
     let before = cluster.key("leader").await?;
     let (status, output) = cluster.ctl(words).await?;
-    // If the member refuses, the tool exits with 0, like patronictl.
-    let said = output.contains("failed, details: ");
-    ensure!(said || !status.success(), "{words:?} is refused: {output}");
+    ensure!(!status.success(), "{words:?} is refused: {output}");
     ensure!(
         cluster.key("leader").await? == before,
         "{words:?} changed the leader"

@@ -60,7 +60,7 @@ fn with_a_name_in_latin1(encoding: &str) {
             ("SKIP", "node1: 1 of the databases"),
             ("OK", "certificates"),
         ];
-        reports(&cluster, 0, &findings).await?;
+        reports(&cluster, 1, &findings).await?;
         cluster.ctl_ok(&["switchover", "--force"]).await.map(drop)
     });
 }

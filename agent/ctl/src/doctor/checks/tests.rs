@@ -172,3 +172,20 @@ async fn an_unknown_value_and_an_unchecked_database_are_no_evidence() {
         .unchecked_databases = 1;
     assert!(!passed(&patient(&cluster)).contains("next leader"));
 }
+
+#[tokio::test]
+async fn a_warning_about_one_member_does_not_hide_that_another_has_refused_the_check() {
+    use garden_report::rest::preflight::{Problem, Topic};
+    let cluster = cluster();
+    let mut patient = patient(&cluster);
+    let warning = vec![Problem::new(Topic::Journal, "no journal")];
+    for (name, problems) in [("a", Some(warning)), ("b", None)] {
+        if let Some(Agent::Answers(documents)) = patient.agents.get_mut(&MemberName::from(name)) {
+            documents.problems = problems;
+        }
+    }
+    let mut findings = super::all(&patient);
+    findings.retain(|finding| finding.check == "prerequisites");
+    let levels = Vec::from_iter(findings.iter().map(|finding| finding.level));
+    assert_eq!(levels, [Level::Warn, Level::Unchecked]);
+}

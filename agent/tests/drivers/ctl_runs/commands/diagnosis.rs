@@ -48,7 +48,7 @@ async fn timeline_denies_a_change_only_if_it_has_read_a_journal() {
     agents.answer("", route, 404, "");
     let outcome = stage.gardenctl(&["timeline"], "");
     assert_eq!(outcome.stdout, "No journal of cluster demo could be read\n");
-    assert_eq!(outcome.code, Some(0));
+    assert_eq!(outcome.code, Some(1));
     agents.answer("gd-b", route, 200, "");
     let printed = stage.gardenctl(&["timeline"], "").stdout;
     assert!(printed.starts_with("No change of leadership"), "{printed}");

@@ -1,7 +1,7 @@
 //! gardenctl as operators and scripts see it: exit codes, texts, its requests to the agents, and its changes in etcd.
 
 mod advice;
-mod diagnosis;
+pub mod diagnosis;
 mod exposure;
 
 use crate::ctl_support::{Stage, etcd};
@@ -123,7 +123,7 @@ async fn without_etcd_the_members_are_asked() {
 }
 
 #[tokio::test]
-async fn a_refused_request_exits_zero_but_an_agent_that_does_not_answer_is_an_error() {
+async fn a_refusal_is_printed_as_a_result_and_a_silent_agent_as_an_error() {
     let stage = usual().await;
     stage
         .agents
@@ -131,7 +131,7 @@ async fn a_refused_request_exits_zero_but_an_agent_that_does_not_answer_is_an_er
     let outcome = stage.gardenctl(&["restart", "demo", "gd-a", "--force"], "");
     let line = "Failed: restart for member gd-a, status code=503, (still starting)\n";
     assert!(outcome.stdout.ends_with(line), "{outcome:?}");
-    assert_eq!(outcome.code, Some(0));
+    assert_eq!(outcome.code, Some(1));
 
     stage.agents.answer("gd-a", "POST /restart", 0, "");
     let outcome = stage.gardenctl(&["restart", "demo", "--force"], "");
@@ -182,7 +182,7 @@ async fn a_switchover_with_unknown_outcome_warns_against_repeating_it() {
         outcome.stderr.contains("may still be executed"),
         "{outcome:?}"
     );
-    assert_eq!(outcome.code, Some(0));
+    assert_eq!(outcome.code, Some(1));
     let mut asked = stage.agents.asked();
     asked.retain(|request| !request.contains(" GET "));
     assert_eq!(
@@ -235,7 +235,7 @@ async fn a_switchover_is_written_to_etcd_when_no_agent_answers() {
     stage.agents.answer("gd-a", "POST /switchover", 0, "");
     let args = ["switchover", "--force", "--candidate", "gd-b"];
     let outcome = stage.gardenctl(&args, "");
-    assert_eq!(outcome.code, Some(0));
+    assert_eq!(outcome.code, Some(1), "the leader has not changed");
     let text = "Could not switchover using Patroni api, falling back to DCS";
     assert!(outcome.stdout.contains(text), "{outcome:?}");
     let key = stage.value("failover").await;
