@@ -23,6 +23,16 @@ pub enum CtlError {
         /// The recommended action, without a final full stop.
         advice: String,
     },
+    /// An error message with further lines. They are kept apart, because a line break within a text is escaped.
+    #[error("{text} {}", .lines.iter().map(|line| line.trim()).collect::<Vec<_>>().join("; "))]
+    Lists {
+        /// The first line.
+        text: String,
+        /// The other lines, with their indentation.
+        lines: Vec<String>,
+        /// The recommended action, without a final full stop.
+        advice: String,
+    },
     /// The operator has answered no.
     #[error("{0}")]
     Declined(String),
@@ -93,6 +103,18 @@ impl CtlError {
         std::error::Error::source(self).map_or_else(|| self.to_string(), chain)
     }
 
+    /// The first line of the message, with the causes, and the other lines.
+    pub fn parts(&self) -> (String, Vec<String>) {
+        let all = chain(self);
+        match (self, all.split_once('\n')) {
+            (Self::Lists { text, lines, .. }, _) => (text.clone(), lines.clone()),
+            (Self::Config(ConfigError::NoStore(_)), Some((first, second))) => {
+                (first.to_owned(), vec![second.to_owned()])
+            }
+            _ => (all.clone(), Vec::new()),
+        }
+    }
+
     /// Whether a member's address leads to another server.
     pub fn is_stranger(&self) -> bool {
         matches!(self, Self::Unproven { source, .. } if source.is::<Stranger>())
@@ -101,7 +123,7 @@ impl CtlError {
     /// The recommended action. `None` if the operator has cancelled, or if the output already contains advice.
     pub fn advice(&self) -> Option<&str> {
         Some(match self {
-            Self::Says { advice, .. } => advice,
+            Self::Says { advice, .. } | Self::Lists { advice, .. } => advice,
             Self::Declined(_) | Self::Aborted | Self::Failed | Self::Usage(_) => return None,
             Self::Config(ConfigError::ProvidedFile(_)) => {
                 "name an existing file with -c FILE or PATRONICTL_CONFIG_FILE"
@@ -157,6 +179,22 @@ pub type CtlResult<T> = Result<T, CtlError>;
 pub fn says<T>(text: impl Into<String>, advice: impl Into<String>) -> CtlResult<T> {
     Err(CtlError::Says {
         text: text.into(),
+        advice: advice.into(),
+    })
+}
+
+/// As [`says`], with further lines.
+pub fn lists<T>(
+    text: impl Into<String>,
+    lines: Vec<String>,
+    advice: impl Into<String>,
+) -> CtlResult<T> {
+    if lines.is_empty() {
+        return says(text, advice);
+    }
+    Err(CtlError::Lists {
+        text: text.into(),
+        lines,
         advice: advice.into(),
     })
 }

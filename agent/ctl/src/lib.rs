@@ -41,25 +41,24 @@ use access::session::Session;
 use actions::{handover, member_actions, pause, remove};
 use args::{Cli, Command};
 use clap::{CommandFactory, Parser};
-use error::{CtlError, CtlResult, chain};
+use error::{CtlError, CtlResult};
 use garden_config::LogConfig;
 use keys::{adopt_upgrade, copy_keys, edit, forget, show};
-use output::terminal;
 use proto::version::{PATRONI_VERSION, VERSION};
 use reports::{explain, lost, members};
 use serde_json::Value;
 use std::path::Path;
 use std::process::ExitCode;
 
-/// Prints a line on standard output.
+/// Prints one line on standard output. Control characters are escaped, including line breaks.
 macro_rules! say {
-    ($($arg:tt)*) => { $crate::output::console::write(&format!("{}\n", format_args!($($arg)*))) };
+    ($($arg:tt)*) => { $crate::output::console::line(&format!($($arg)*)) };
 }
-/// Prints without a newline.
+/// Prints a table or a document as it is. Whatever has rendered it must have escaped its values.
 macro_rules! sayn {
     ($($arg:tt)*) => { $crate::output::console::write(&format!($($arg)*)) };
 }
-/// Prints sentences, wrapped to the width of the terminal.
+/// As `say!`, but wrapped to the width of the terminal.
 macro_rules! prose {
     ($($arg:tt)*) => { $crate::output::console::write(&$crate::output::terminal::Screen::of_output().prose(&format!($($arg)*))) };
 }
@@ -113,7 +112,9 @@ pub fn main<Log>(start_log: impl FnOnce(&LogConfig) -> Log) -> ExitCode {
         Err(CtlError::Usage(err)) => err.exit(),
         Err(CtlError::Aborted) => eprintln!("Aborted!"),
         Err(err) => {
-            eprintln!("Error: {}", terminal::harmless(&chain(err)));
+            let (text, lines) = err.parts();
+            console::complain(&format!("Error: {text}"));
+            lines.iter().for_each(|line| console::complain(line));
             if let Some(advice) = err.advice() {
                 console::hint(advice);
             }

@@ -10,6 +10,7 @@ use crate::member::Ending;
 use garden_config::{Loader, LogConfig, env, generate, schema, validate};
 use garden_ctl::manual;
 use garden_guardian::supervise;
+use garden_report::text::printable;
 use nix::unistd::{Uid, User, geteuid};
 use std::ffi::OsString;
 use std::io::Write as _;
@@ -218,17 +219,19 @@ fn replay(file: &PathBuf) -> ExitCode {
     let mut same = true;
     for outcome in journal::replay(&text) {
         match outcome {
-            Replayed::Same { reason } => println!("same     {reason}"),
+            Replayed::Same { reason } => println!("same     {}", printable(&reason)),
             Replayed::SameRule { reason } => {
                 same = false;
-                println!("DIFFERS in details, same rule: {reason}");
+                println!("DIFFERS in details, same rule: {}", printable(&reason));
             }
             Replayed::Differs { recorded, now } => {
                 same = false;
+                let (recorded, now) = (printable(&recorded), printable(&now));
                 println!("DIFFERS\n  recorded: {recorded}\n  now: {now}");
             }
             Replayed::Unreadable { line, problem } => {
                 same = false;
+                let problem = printable(&problem);
                 println!("line {line} is not a journal entry of this version: {problem}");
             }
         }

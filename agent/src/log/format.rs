@@ -4,6 +4,7 @@ use super::record::Record;
 use garden_config::LogConfig;
 use garden_config::value::python_text;
 use garden_report::rest::json::to_text;
+use garden_report::text::printable;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use serde_json::{Map, Value};
@@ -185,7 +186,8 @@ impl Formatter {
             "levelname" => Value::from(record.level_name()),
             "levelno" => Value::from(record.level),
             "lineno" => Value::from(record.line),
-            "message" => Value::from(record.full_message()),
+            // A value in the message must not forge a line. JSON has its own escapes, and does not come here.
+            "message" => Value::from(printable(&record.full_message())),
             "name" => Value::from(record.name.as_str()),
             "process" => Value::from(record.process),
             "processName" => Value::from("MainProcess"),

@@ -306,3 +306,34 @@ fn an_unusable_directory_is_an_error() {
         Some("log.dir: open /nonexistent/x/patroni.log")
     );
 }
+
+#[test]
+fn a_value_adds_no_line_and_no_control_character() {
+    let value = "1\n2026-01-01 00:00:00,000 INFO: forged\r\x1b[8m";
+    let log = |_: &TelemetryGuard, _: &Path| {
+        tracing::info!("changed to {value}");
+        tracing::warn!(%value, "invalid");
+    };
+    let shown = r"1\n2026-01-01 00:00:00,000 INFO: forged\r\x1b[8m";
+    let text = written(LogConfig::default(), log);
+    let escaped = Vec::from_iter(text.lines().map(|line| line.ends_with(shown)));
+    assert_eq!(escaped, [true, true], "{text:?}");
+
+    let line = garden_guardian::note::Line {
+        at: 0,
+        level: 20,
+        process: 1,
+        text: value.to_owned(),
+    };
+    let guardian = super::guardian::Lines::new(&LogConfig::default());
+    let formed = garden_guardian::note::Printer::form(&guardian, &line).expect("a line");
+    assert!(formed.ends_with(shown), "{formed:?}");
+
+    let json = LogConfig {
+        json: true,
+        ..LogConfig::default()
+    };
+    let text = written(json, log);
+    let first: Value = serde_json::from_str(text.lines().next().expect("a line")).expect("JSON");
+    assert_eq!(first["message"], format!("changed to {value}"));
+}

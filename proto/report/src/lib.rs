@@ -9,3 +9,4 @@ pub mod lost;
 pub mod metrics;
 pub mod overview;
 pub mod rest;
+pub mod text;

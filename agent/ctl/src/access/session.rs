@@ -226,9 +226,9 @@ impl Session {
 
     fn etcd(&self, scope: &str, group: Group) -> CtlResult<EtcdClient> {
         if self.config.etcd.endpoints.is_empty() && self.config.etcd.srv.is_none() {
-            return says(
-                "Can not find suitable configuration of distributed configuration store\n\
-                 Available implementations: etcd3",
+            return crate::error::lists(
+                "Can not find suitable configuration of distributed configuration store",
+                vec![String::from("Available implementations: etcd3")],
                 if !self.local.doc().is_empty() {
                     "add section etcd3 with host or hosts to the configuration, or use -c FILE with another one"
                 } else {

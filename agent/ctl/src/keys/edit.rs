@@ -317,6 +317,6 @@ fn show_diff(before: &str, after: &str) {
             Some('@') => Some(Tone::Strong),
             _ => None,
         };
-        say!("{}", screen.paint(tone, &line));
+        crate::sayn!("{}\n", screen.paint(tone, &line));
     }
 }

@@ -51,7 +51,7 @@ pub async fn show_config(session: &Session, args: OneCluster) -> CtlResult<()> {
         .look_or(args.cluster_name.as_deref(), args.group)
         .await?;
     if let Some(document) = cluster.view.config.document() {
-        say!("{}", config_text(&Value::Object(document.clone())));
+        sayn!("{}\n", config_text(&Value::Object(document.clone())));
     }
     Ok(())
 }

@@ -2,8 +2,8 @@
 
 use super::moment::{self, Unclear};
 use crate::error::{CtlError, CtlResult, says};
-use crate::output::terminal;
 use garden_report::rest::stamp::Stamp;
+use garden_report::text::printable;
 use jiff::ZonedDateTime;
 use jiff::tz::TimeZone;
 use std::io::{self, BufRead, IsTerminal, Write};
@@ -12,10 +12,10 @@ use std::os::fd::AsFd;
 /// Prompts until the operator enters a value. Empty input selects the default, if there is one.
 pub fn prompt(question: &str, default: Option<&str>) -> CtlResult<String> {
     loop {
-        match default {
-            Some(default) => write(&format!("{question} [{default}]: ")),
-            None => write(&format!("{question}: ")),
-        };
+        write(&printable(&match default {
+            Some(default) => format!("{question} [{default}]: "),
+            None => format!("{question}: "),
+        }));
         let answer = read_line()?;
         match (answer.is_empty(), default) {
             (false, _) => return Ok(answer),
@@ -28,7 +28,7 @@ pub fn prompt(question: &str, default: Option<&str>) -> CtlResult<String> {
 /// Asks a yes/no question. The default is no.
 pub fn confirm(question: &str) -> CtlResult<bool> {
     loop {
-        write(&format!("{question} [y/N]: "));
+        write(&printable(&format!("{question} [y/N]: ")));
         match read_line()?.trim().to_lowercase().as_str() {
             "y" | "yes" => return Ok(true),
             "" | "n" | "no" => return Ok(false),
@@ -48,26 +48,31 @@ pub fn secret(question: &str) -> CtlResult<String> {
     answer
 }
 
-/// Writes to standard output. On a terminal, control sequences in names or query results are neutralized.
-pub fn write(text: &str) {
-    if io::stdout().is_terminal() {
-        write_bytes(terminal::harmless(text).as_bytes());
-    } else {
-        write_bytes(text.as_bytes());
-    }
+/// Prints the text as one line on standard output.
+pub fn line(text: &str) {
+    write(&(printable(text) + "\n"));
+}
+
+/// Prints the text as one line on standard error.
+pub fn complain(text: &str) {
+    eprintln!("{}", printable(text));
 }
 
 /// Clears the screen if standard output is a terminal.
 pub fn clear() {
     if io::stdout().is_terminal() {
-        write_bytes(b"\x1b[2J\x1b[H");
+        write("\x1b[2J\x1b[H");
     }
 }
 
-/// Writes to standard output, and exits if that fails, for example because the pipe is closed.
-fn write_bytes(bytes: &[u8]) {
+/// Writes to standard output without escaping, and exits if that fails, for example because the pipe is closed.
+pub fn write(text: &str) {
     let mut out = io::stdout();
-    if out.write_all(bytes).and_then(|()| out.flush()).is_err() {
+    if out
+        .write_all(text.as_bytes())
+        .and_then(|()| out.flush())
+        .is_err()
+    {
         std::process::exit(1);
     }
 }
@@ -77,12 +82,12 @@ pub static AFTER_INTERRUPT: std::sync::OnceLock<&str> = std::sync::OnceLock::new
 
 /// Prints a `Note:` line on standard error.
 pub fn note(text: &str) {
-    eprintln!("Note: {}", terminal::harmless(text));
+    complain(&format!("Note: {text}"));
 }
 
 /// Prints advice as a `Hint:` line on standard error. `text` is a sentence without its full stop.
 pub fn hint(text: &str) {
-    eprintln!("Hint: {}.", terminal::harmless(text));
+    complain(&format!("Hint: {text}."));
 }
 
 /// Reads a line, without its newline. The end of input aborts the command.

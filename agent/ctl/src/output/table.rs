@@ -1,10 +1,11 @@
 //! Rows and columns, and the formats in which they are printed.
 
 use crate::args::Format;
-use crate::output::terminal::{Screen, Tone, printable, wrapped};
+use crate::output::terminal::{Screen, Tone, wrapped};
 use garden_config::value::python_text;
 use garden_config::yaml;
 use garden_report::rest::json::to_text;
+use garden_report::text::printable;
 use serde_json::{Map, Value};
 use std::borrow::Cow;
 use unicode_width::UnicodeWidthChar;
@@ -71,7 +72,8 @@ impl Column {
 /// The colour of a cell, by the key of its column and its text.
 pub type ToneOf = fn(&str, &str) -> Option<Tone>;
 
-/// Rows and columns. A null cell is empty; a mapping is shown as YAML.
+/// Rows and columns. A null cell is empty. In a table, a mapping is shown as YAML, and a list has a line for each item.
+/// No value adds a line or a field: control characters are escaped.
 #[derive(Clone, Debug, Default)]
 pub struct Sheet {
     /// Columns.
@@ -129,18 +131,18 @@ impl Sheet {
 
     /// Header and rows, with `delimiter` between the fields and no quotes.
     pub fn tsv(&self, delimiter: &str) -> String {
-        let header: Vec<&str> = self.columns.iter().map(|column| &*column.key).collect();
+        let header: Vec<String> = self
+            .columns
+            .iter()
+            .map(|column| printable(&column.key))
+            .collect();
         format!("{}\n{}", header.join(delimiter), self.tsv_rows(delimiter))
     }
 
-    /// [`Self::tsv`] without the header. Tabs in a cell are escaped, because they would shift the fields. Newlines are
-    /// kept for compatibility.
+    /// [`Self::tsv`] without the header.
     pub fn tsv_rows(&self, delimiter: &str) -> String {
         let line = |row: &Vec<Value>| {
-            let cells: Vec<String> = row
-                .iter()
-                .map(|cell| flat(cell).replace('\t', "\\t"))
-                .collect();
+            let cells: Vec<String> = row.iter().map(|cell| printable(&flat(cell))).collect();
             cells.join(delimiter) + "\n"
         };
         self.rows.iter().map(line).collect()
@@ -195,7 +197,10 @@ impl Sheet {
         let widest = |(index, column): (usize, &Column)| {
             let cells = rows.iter().filter_map(|row| row.get(index));
             let lines = cells.flat_map(|cell| &cell.lines).map(|line| width(line));
-            lines.chain([width(&column.title)]).max().unwrap_or(0)
+            lines
+                .chain([width(&printable(&column.title))])
+                .max()
+                .unwrap_or(0)
         };
         self.columns.iter().enumerate().map(widest).collect()
     }
@@ -250,7 +255,7 @@ struct Cell {
 
 impl Cell {
     fn new(value: &Value) -> Self {
-        let text = printable(&block(value));
+        let text = block(value);
         let lines = text.split('\n').map(str::to_owned).collect();
         Self { text, lines }
     }
@@ -283,10 +288,26 @@ fn flat(cell: &Value) -> String {
 /// A cell of a table: a mapping takes a line for each pair.
 fn block(cell: &Value) -> String {
     match cell {
-        Value::Object(map) if !map.is_empty() => {
-            yaml::to_string_wide(cell, YAML_WIDTH).trim_end().to_owned()
+        Value::Object(map) if !map.is_empty() => yaml::to_string_wide(&escaped(cell), YAML_WIDTH)
+            .trim_end()
+            .to_owned(),
+        Value::Array(items) => Vec::from_iter(items.iter().map(block)).join("\n"),
+        other => printable(&flat(other)),
+    }
+}
+
+/// The value with all its texts escaped. YAML itself would continue a text with a line break on further lines.
+fn escaped(value: &Value) -> Value {
+    match value {
+        Value::String(text) => Value::from(printable(text)),
+        Value::Array(items) => items.iter().map(escaped).collect(),
+        Value::Object(map) => {
+            let pairs = map
+                .iter()
+                .map(|(key, value)| (printable(key), escaped(value)));
+            Value::Object(pairs.collect())
         }
-        other => flat(other),
+        other => other.clone(),
     }
 }
 
@@ -294,7 +315,10 @@ fn block(cell: &Value) -> String {
 fn captioned(rule: &str, caption: &str) -> String {
     let rule: Vec<char> = rule.trim_end().chars().collect();
     let room = rule.len().saturating_sub(2);
-    let caption: Vec<char> = format!(" {caption} ").chars().take(room).collect();
+    let caption: Vec<char> = format!(" {} ", printable(caption))
+        .chars()
+        .take(room)
+        .collect();
     let rest = rule.iter().skip(1 + caption.len());
     let text: String = rule.iter().take(1).chain(&caption).chain(rest).collect();
     format!("{text}\n")
@@ -371,7 +395,7 @@ mod tests {
         );
         assert_eq!(sheet.tsv("\t"), "Member\tTL\tTags\né\t\t{a: 1}\n");
         let lines = self::sheet(vec![vec![json!("a\tb\r\nc"), json!(1), Value::Null]]);
-        assert_eq!(lines.tsv_rows("\t"), "a\\tb\r\nc\t1\t\n");
+        assert_eq!(lines.tsv_rows("\t"), "a\\tb\\r\\nc\t1\t\n");
         assert_eq!(
             sheet.render(Format::Yaml, Empty::Drop),
             "- Member: é\n  Tags:\n    a: 1\n\n"

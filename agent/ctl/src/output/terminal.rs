@@ -1,6 +1,7 @@
 //! The width and colour support of the terminal on standard output. In a pipe there is neither a
 //! width nor a colour, and tables are exactly those of `patronictl`.
 
+use garden_report::text::printable;
 use std::io::{self, IsTerminal};
 use std::os::fd::AsRawFd;
 
@@ -53,20 +54,21 @@ impl Screen {
         }
     }
 
-    /// Breaks each line of running text at blanks, if the screen has a width. Each line ends with a newline.
+    /// Escapes running text, and breaks it at blanks if the screen has a width. Each line ends with a newline.
     pub fn prose(self, text: &str) -> String {
-        let broken = |line: &str| match self.width {
-            Some(width) => wrapped(line, width).join("\n") + "\n",
-            None => format!("{line}\n"),
-        };
-        text.lines().map(broken).collect()
+        let text = printable(text);
+        match self.width {
+            Some(width) => wrapped(&text, width).join("\n") + "\n",
+            None => text + "\n",
+        }
     }
 
-    /// Colours the text, if the screen supports colours.
+    /// Escapes the text, and then colours it if the screen supports colours.
     pub fn paint(self, tone: Option<Tone>, text: &str) -> String {
+        let text = printable(text);
         match tone.filter(|_| self.colours && !text.trim().is_empty()) {
             Some(tone) => format!("\x1b[{}m{text}\x1b[0m", tone.code()),
-            None => text.to_owned(),
+            None => text,
         }
     }
 }
@@ -81,49 +83,6 @@ fn columns(terminal: i32) -> Option<usize> {
     // SAFETY: the call fills the structure, which lives until it returns.
     let done = unsafe { nix::libc::ioctl(terminal, nix::libc::TIOCGWINSZ, &raw mut size) };
     Some(usize::from(size.ws_col)).filter(|columns| done == 0 && *columns > 0)
-}
-
-/// Replaces control characters in a table cell, because names and query results are untrusted.
-pub fn printable(text: &str) -> String {
-    let safe = |c: char| {
-        if c.is_control() && c != '\n' {
-            REPLACED
-        } else {
-            c
-        }
-    };
-    text.chars().map(safe).collect()
-}
-
-/// Neutralizes all terminal control sequences except colours.
-pub fn harmless(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    let mut rest = text;
-    while let Some(c) = rest.chars().next() {
-        let colour = if c == '\x1b' { colour(rest) } else { None };
-        let (part, after) = rest.split_at(colour.unwrap_or(c.len_utf8()));
-        let command = c.is_control() && !matches!(c, '\n' | '\t');
-        if command && colour.is_none() {
-            out.push(REPLACED);
-        } else {
-            out.push_str(part);
-        }
-        rest = after;
-    }
-    out
-}
-
-/// Shown for a control character.
-const REPLACED: char = '\u{fffd}';
-
-/// The length of the colour sequence, such as `ESC [ 31 m`, at the start of the text.
-fn colour(text: &str) -> Option<usize> {
-    let codes = text.strip_prefix("\x1b[")?;
-    let end = codes.find(|c: char| !c.is_ascii_digit() && c != ';')?;
-    codes
-        .get(end..)?
-        .starts_with('m')
-        .then_some("\x1b[".len() + end + 1)
 }
 
 /// Wraps the text into lines of at most `width` characters, between words if possible.
@@ -184,11 +143,13 @@ mod tests {
     }
 
     #[test]
-    fn control_sequences_in_names_do_not_reach_the_terminal() {
-        assert_eq!(printable("a\x1b[2Jb\tc\nd"), "a\u{fffd}[2Jb\u{fffd}c\nd");
-        assert_eq!(harmless("a\x1b[2Jb\tc\nd"), "a\u{fffd}[2Jb\tc\nd");
-        assert_eq!(harmless("\x1b[31mred\x1b[0m"), "\x1b[31mred\x1b[0m");
-        assert_eq!(harmless("\x1b[3\x1b"), "\u{fffd}[3\u{fffd}");
-        assert_eq!(harmless("é\u{9b}5n"), "é\u{fffd}5n");
+    fn a_value_is_escaped_before_it_is_coloured_or_wrapped() {
+        let terminal = Screen {
+            width: Some(80),
+            colours: true,
+        };
+        let painted = terminal.paint(Some(Tone::Bad), "a\x1b[8m");
+        assert_eq!(painted, "\x1b[31ma\\x1b[8m\x1b[0m");
+        assert_eq!(terminal.prose("a\nb"), "a\\nb\n");
     }
 }

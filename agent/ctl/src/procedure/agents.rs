@@ -2,7 +2,7 @@
 
 use crate::access::progress::Progress;
 use crate::access::session::{SILENCE_LIMIT, Session};
-use crate::error::{CtlResult, says};
+use crate::error::{CtlResult, lists, says};
 use futures_util::future::join_all;
 use hyper::Method;
 use proto::dcs::MemberRecord;
@@ -82,7 +82,10 @@ impl Agents<'_> {
             tokio::time::sleep((began.elapsed() / 20).clamp(PAUSES.0, PAUSES.1)).await;
         };
         progress.clear();
-        outcome.or_else(|(why, advice)| says(format!("{name}: {why}"), advice))
+        outcome.or_else(|(why, advice)| {
+            let (text, quotes) = split_quotes(&why);
+            lists(format!("{name}: {text}"), quotes, advice)
+        })
     }
 
     /// Carries out a step on all members but `except` at the same time. A failure does not interrupt the others.
@@ -110,6 +113,14 @@ impl Agents<'_> {
             .map(|(name, report)| Ok((name, report?)))
             .collect()
     }
+}
+
+/// Separates an agent's message from the lines of `pg_upgrade`'s files that it quotes. Their mark shows them as quotes,
+/// so that a name with a line break cannot pass for a message.
+pub fn split_quotes(message: &str) -> (&str, Vec<String>) {
+    let mut parts = message.split("\n    ");
+    let text = parts.next().unwrap_or_default();
+    (text, parts.map(|line| format!("    > {line}")).collect())
 }
 
 const UPDATE: &str = "install this version of garden-agent on all members";

@@ -5,7 +5,7 @@ use super::{plan, status};
 use crate::access::cluster::Cluster;
 use crate::access::session::Session;
 use crate::args::{Course, Group};
-use crate::error::{CtlError, CtlResult, chain, declined, says};
+use crate::error::{CtlError, CtlResult, declined, lists, says};
 use crate::output::console::{AFTER_INTERRUPT, confirm};
 use crate::say;
 use jiff::Timestamp;
@@ -117,7 +117,8 @@ impl Run<'_> {
         match result {
             Err(err) if self.procedure.stage != Stage::Finish => match err.advice() {
                 Some(advice) if advice != self.advice() => {
-                    says(chain(&err), format!("{advice}. Then {}", self.advice()))
+                    let (text, lines) = err.parts();
+                    lists(text, lines, format!("{advice}. Then {}", self.advice()))
                 }
                 _ => Err(err),
             },
@@ -199,7 +200,9 @@ impl Run<'_> {
         if self.procedure.stage == Stage::Start {
             return Ok(());
         }
-        say!("Failed: {}", chain(&err));
+        let (text, lines) = err.parts();
+        say!("Failed: {text}");
+        lines.iter().for_each(|line| say!("{line}"));
         self.record(Event::Cancelled).await?;
         self.settle(Command::To(self.procedure.goal)).await?;
         let name = self.procedure.goal.command();
@@ -295,8 +298,9 @@ impl Run<'_> {
             .filter_map(|(name, report)| Some((name, report.ok()?)))
             .collect();
         if let Some(obstacles) = plan::obstacles(&reports) {
-            return says(
-                format!("a member would not start again:\n  {obstacles}"),
+            return lists(
+                "a member would not start again:",
+                obstacles,
                 "correct its file",
             );
         }

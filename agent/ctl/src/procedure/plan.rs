@@ -4,7 +4,7 @@ use super::agents::Agents;
 use crate::access::cluster::Cluster;
 use crate::access::session::Session;
 use crate::args::Course;
-use crate::error::{CtlResult, says};
+use crate::error::{CtlResult, lists, says};
 use crate::say;
 use proto::config::ClusterConfig;
 use proto::core::judge::election::Obstacle;
@@ -194,17 +194,23 @@ pub async fn survey(
     let command = procedure.goal.command();
     match obstacles(&needed) {
         None => Ok(reports),
-        Some(obstacles) => says(
-            format!("the {command} cannot begin, and nothing was changed:\n  {obstacles}"),
+        Some(obstacles) => lists(
+            format!("the {command} cannot begin, and nothing was changed:"),
+            obstacles,
             format!("{advice}, or follow {}", by_hand(command)),
         ),
     }
 }
 
 /// The members' obstacles, as indented lines.
-pub fn obstacles(reports: &Reports) -> Option<String> {
-    let lines = grouped(reports, |report| &report.obstacles);
-    (!lines.is_empty()).then(|| lines.join("\n  "))
+pub fn obstacles(reports: &Reports) -> Option<Vec<String>> {
+    let mut lines = Vec::new();
+    for obstacle in grouped(reports, |report| &report.obstacles) {
+        let (text, quotes) = super::agents::split_quotes(&obstacle);
+        lines.push(format!("  {text}"));
+        lines.extend(quotes);
+    }
+    (!lines.is_empty()).then_some(lines)
 }
 
 /// Each text once, after the names of the members that report it.

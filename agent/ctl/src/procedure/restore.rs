@@ -34,10 +34,8 @@ pub async fn restore(session: &Session, args: Restore) -> CtlResult<()> {
     };
     let result = forward(&mut run, &args).await;
     run.advised(result)?;
-    say!(
-        "The cluster runs with the restored data. Make a full backup.\n{}.",
-        run.advice()
-    );
+    say!("The cluster runs with the restored data. Make a full backup.");
+    say!("{}.", run.advice());
     Ok(())
 }
 
@@ -116,8 +114,10 @@ async fn planned(
         say!("  The consumers of the logical slots {slots} need a new copy of the data.")
     });
     plan::print_notes(&reports);
-    plan::obstacles(&reports)
-        .inspect(|lines| say!("The copy can be made, but correct this before step 2:\n  {lines}"));
+    if let Some(lines) = plan::obstacles(&reports) {
+        say!("The copy can be made, but correct this before step 2:");
+        lines.iter().for_each(|line| say!("{line}"));
+    }
     Ok(procedure)
 }
 
@@ -209,7 +209,7 @@ async fn prepare(run: &mut Run<'_>, args: &Restore) -> CtlResult<()> {
     run.begin_stop(!args.no_hold).await
 }
 
-const KEPT: &str = "the copy was not accepted, and stays open for queries. The cluster is unchanged.\n\
+const KEPT: &str = "the copy was not accepted, and stays open for queries. The cluster is unchanged. \
     Repeat the command with the same or another time, or remove the copy with `gardenctl restore --back`";
 
 #[cfg(test)]

@@ -141,11 +141,8 @@ async fn planned(
     let reports = plan::survey(session, cluster, &procedure, None).await?;
     let rehearsal = reports.get(&procedure.origin).cloned().unwrap_or_default();
     let (lines, pause) = describe(&procedure, &config, &rehearsal, !poolers.is_empty());
-    say!(
-        "Plan for cluster {}:\n  {}",
-        cluster.scope,
-        lines.join("\n  ")
-    );
+    say!("Plan for cluster {}:", cluster.scope);
+    lines.iter().for_each(|line| say!("  {line}"));
     plan::print_notes(&reports);
     if let Some(slots) = plan::lost_slots(&reports).filter(|_| !args.drop_logical_slots) {
         return says(

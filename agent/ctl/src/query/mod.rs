@@ -11,7 +11,7 @@ use crate::error::{CtlResult, says};
 use crate::keys::show::{address, one_member};
 use crate::output::console;
 use crate::output::table::{Column, Empty, Sheet};
-use crate::output::terminal::{Screen, harmless};
+use crate::output::terminal::Screen;
 use crate::reports::members::again;
 use crate::{outcome, sayn};
 use clap::CommandFactory;
@@ -176,7 +176,7 @@ async fn run(client: &Client, sql: &str) -> Table {
         Ok(messages) => messages,
         Err(err) => {
             // Scripts expect only the SQLSTATE on standard output, so the message goes to standard error.
-            eprintln!("{}", harmless(&problem(&err)));
+            console::complain(&problem(&err));
             let code = err.code().map(|code| code.code().to_owned());
             let code = code.unwrap_or_else(|| crate::error::chain(&err));
             return failure(format!("ERROR, SQLSTATE: {code}"));

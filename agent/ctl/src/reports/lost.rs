@@ -202,7 +202,8 @@ fn details(cluster: &Cluster, receipt: &Receipt) {
             true => "would discard",
             false => "has discarded",
         };
-        say!("\n{member} {verb} {}.", extent(tail));
+        say!("");
+        say!("{member} {verb} {}.", extent(tail));
         if tail.catalog_commits > 0 {
             say!(
                 "{} of them changed only system catalogs.",
@@ -224,11 +225,13 @@ fn details(cluster: &Cluster, receipt: &Receipt) {
         }
         if let Some(command) = &tail.inspect {
             let until = seconds(tail.expires);
-            say!("To read the saved WAL (kept until {until} UTC), run on {member}:\n  {command}");
+            say!("To read the saved WAL (kept until {until} UTC), run on {member}:");
+            say!("  {command}");
         }
         if tail.awaits_approval {
             let scope = &cluster.scope;
-            say!("{member} waits for approval:\n  gardenctl lost {scope} --approve {member}");
+            say!("{member} waits for approval:");
+            say!("  gardenctl lost {scope} --approve {member}");
         }
     }
 }

@@ -15,6 +15,7 @@ use garden_config::yaml;
 use garden_report::cluster_table::{self, MemberRow, WalCell};
 use garden_report::overview::problems;
 use garden_report::rest::live::SILENT;
+use garden_report::text::printable;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -261,7 +262,10 @@ fn optional_columns<'r>(layout: Layout) -> [Filled<'r>; 4] {
         ),
         (
             Column::left("Pending restart reason"),
-            Box::new(move |row| Value::from(reasons(row, in_table, "\n"))),
+            Box::new(move |row| match reasons(row, in_table) {
+                lines if in_table && !lines.is_empty() => Value::from(lines),
+                lines => Value::from(lines.join("\n")),
+            }),
         ),
         (
             Column::left("Scheduled restart"),
@@ -291,13 +295,14 @@ fn details(rows: &[MemberRow]) -> String {
     let mut text = String::new();
     for row in rows {
         let mut put = |what: &str, value: String| {
-            text.push_str(&format!(" {}: {what}{value}\n", row.name));
+            text.push_str(&printable(&format!(" {}: {what}{value}", row.name)));
+            text.push('\n');
         };
         if let Some(site) = &row.site {
             put("site ", site.clone());
         }
         if row.pending_restart {
-            put("needs a restart for ", reasons(row, false, ", "));
+            put("needs a restart for ", reasons(row, false).join(", "));
         }
         if let Some(at) = &row.scheduled_restart {
             put("restart scheduled at ", at.clone());
@@ -348,7 +353,7 @@ fn distance(cell: WalCell) -> Value {
     }
 }
 
-fn reasons(row: &MemberRow, shorten: bool, between: &str) -> String {
+fn reasons(row: &MemberRow, shorten: bool) -> Vec<String> {
     let line = |(parameter, change): &(String, String)| {
         let line = format!("{parameter}: {change}");
         match shorten && line.chars().count() > REASON_CHARS_MAX {
@@ -356,8 +361,7 @@ fn reasons(row: &MemberRow, shorten: bool, between: &str) -> String {
             false => line,
         }
     };
-    let lines: Vec<String> = row.pending_reasons.iter().map(line).collect();
-    lines.join(between)
+    row.pending_reasons.iter().map(line).collect()
 }
 
 fn tags(row: &MemberRow, layout: Layout) -> Value {

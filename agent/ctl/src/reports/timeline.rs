@@ -40,7 +40,7 @@ pub async fn timeline(session: &Session, args: Timeline) -> CtlResult<()> {
         receipt.map(Receipt::sentence),
         std::io::stdout().is_terminal(),
     );
-    prose!("{above}");
+    above.iter().for_each(|line| prose!("{line}"));
     let screen = Screen::of_output();
     sayn!("{}", steps(&change).draw(None, screen));
     let first = change.steps.first().map(|(_, entry)| &entry.member);
@@ -65,7 +65,7 @@ pub async fn timeline(session: &Session, args: Timeline) -> CtlResult<()> {
     if args.all {
         sayn!("{}", everything(&change).draw(None, screen));
     }
-    prose!("{below}");
+    below.iter().for_each(|line| prose!("{line}"));
     Ok(())
 }
 
@@ -75,12 +75,17 @@ fn summary(
     waited: Option<String>,
     receipt: Option<String>,
     terminal: bool,
-) -> (String, String) {
-    let line = |text: Option<String>| text.map_or_else(String::new, |text| text + "\n");
-    let (waited, receipt) = (line(waited), line(receipt));
+) -> (Vec<String>, Vec<String>) {
     match terminal {
-        true => (format!("{waited}{headline}\n{receipt}"), String::new()),
-        false => (headline + "\n", format!("{waited}{receipt}")),
+        true => (
+            waited
+                .into_iter()
+                .chain([headline])
+                .chain(receipt)
+                .collect(),
+            Vec::new(),
+        ),
+        false => (vec![headline], waited.into_iter().chain(receipt).collect()),
     }
 }
 
@@ -190,7 +195,8 @@ mod tests {
     #[test]
     fn in_a_pipe_only_the_headline_precedes_the_table() {
         let parts = |terminal| summary("h".into(), Some("w".into()), Some("r".into()), terminal);
-        assert_eq!(parts(false), ("h\n".to_owned(), "w\nr\n".to_owned()));
-        assert_eq!(parts(true), ("w\nh\nr\n".to_owned(), String::new()));
+        let joined = |(above, below): (Vec<String>, Vec<String>)| [above.concat(), below.concat()];
+        assert_eq!(joined(parts(false)), ["h", "wr"]);
+        assert_eq!(joined(parts(true)), ["whr", ""]);
     }
 }

@@ -17,7 +17,7 @@ mod wait;
 use crate::access::cluster::Cluster;
 use crate::access::session::Session;
 use crate::args::Roll;
-use crate::error::{CtlResult, declined, says};
+use crate::error::{CtlResult, declined, lists, says};
 use crate::output::console::confirm;
 use crate::say;
 use plan::Plan;
@@ -44,7 +44,8 @@ pub async fn roll(session: &Session, args: Roll) -> CtlResult<()> {
         say!("Nothing to do: no member needs a restart. --all restarts them anyway.");
         return analyze(session, &cluster, &args).await;
     }
-    say!("Plan for cluster {}:\n{plan}", cluster.scope);
+    say!("Plan for cluster {}:", cluster.scope);
+    plan.lines().iter().for_each(|line| say!("{line}"));
     if args.dry_run {
         return Ok(());
     }
@@ -64,8 +65,9 @@ pub async fn roll(session: &Session, args: Roll) -> CtlResult<()> {
     }
     let (cluster, left) = planned(session, &run.cluster, false, only).await?;
     if !left.steps.is_empty() {
-        return says(
-            format!("some members still need a restart:\n{left}"),
+        return lists(
+            "some members still need a restart:",
+            left.lines(),
             "if the configuration was changed meanwhile, run the command again. In a standby cluster, lower \
              max_connections and similar parameters on the remote primary first",
         );

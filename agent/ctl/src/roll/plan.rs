@@ -57,12 +57,13 @@ pub struct Plan {
     notes: Vec<String>,
 }
 
-impl fmt::Display for Plan {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl Plan {
+    /// The steps and the notes, indented.
+    pub fn lines(&self) -> Vec<String> {
         let steps = self.steps.iter().enumerate();
         let steps = steps.map(|(index, step)| format!("  {}. {step}", index + 1));
         let notes = self.notes.iter().map(|note| format!("  Note: {note}."));
-        f.write_str(&steps.chain(notes).collect::<Vec<_>>().join("\n"))
+        steps.chain(notes).collect()
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::access::cluster::Cluster;
 use crate::access::session::Session;
-use crate::error::{CtlError, CtlResult, says};
+use crate::error::{CtlError, CtlResult, lists, says};
 use crate::keys::show::server_version;
 use hyper::Method;
 use proto::dcs::{Key, MemberRecord};
@@ -127,14 +127,15 @@ pub fn refuse_obstacles<'r>(
     reports: impl Iterator<Item = (&'r MemberName, &'r Report)>,
 ) -> CtlResult<()> {
     let line = |(name, report): (&MemberName, &Report)| {
-        Some(format!("\n  {name}: {}", report.obstacle.as_ref()?))
+        Some(format!("  {name}: {}", report.obstacle.as_ref()?))
     };
-    let lines: String = reports.filter_map(line).collect();
+    let lines: Vec<String> = reports.filter_map(line).collect();
     if lines.is_empty() {
         return Ok(());
     }
-    says(
-        format!("PostgreSQL would not start again, so it was not stopped:{lines}"),
+    lists(
+        "PostgreSQL would not start again, so it was not stopped:",
+        lines,
         "correct the setting with `gardenctl edit-config`, or install what is missing; then run the command again",
     )
 }

@@ -6,3 +6,4 @@ mod exit_status;
 mod overridden;
 mod query;
 mod strangers;
+mod text;

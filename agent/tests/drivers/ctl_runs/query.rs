@@ -122,5 +122,13 @@ fn pipes_and_errors(stage: &Stage) {
     let no_database = stage.gardenctl(&["query", "-d", "absent", "-c", "select 1"], "");
     assert_eq!(no_database.code, Some(1), "{no_database:?}");
     let quoted = stage.gardenctl(&args, "select (chr(27) || '[2J')::int");
-    assert!(quoted.stderr.contains("\u{fffd}[2J"), "{quoted:?}");
+    assert!(quoted.stderr.contains(r"\x1b[2J"), "{quoted:?}");
+    let broken = "select E'1\\n2\\r' as \"a\nb\", chr(27) || '[8m' c";
+    let rows = stage.gardenctl(&args, broken).stdout;
+    assert_eq!(rows, "a\\nb\tc\n1\\n2\\r\t\\x1b[8m\n");
+    let format = |name| stage.gardenctl(&[&args[..], &["--format", name]].concat(), broken);
+    let table = format("pretty").stdout;
+    assert_eq!(table.lines().count(), 5, "{table}");
+    let exact: serde_json::Value = serde_json::from_str(&format("json").stdout).expect("JSON");
+    assert_eq!(exact[0]["a\nb"], "1\n2\r");
 }

@@ -89,7 +89,12 @@ impl Comparison<'_> {
         let (our_asked, our_keys) = (self.asked(), self.values().await);
 
         let about = format!("{args:?} <<< {input:?}\ntheir stderr: {}", theirs.stderr);
-        let shown = |outcome: &Outcome| without_times(&outcome.stdout);
+        // In TSV, only gardenctl escapes the line break between two reasons for a restart.
+        let is_tsv = args.contains(&"tsv");
+        let shown = |outcome: &Outcome| match is_tsv {
+            true => without_times(&outcome.stdout).replace("\\n", "\n"),
+            false => without_times(&outcome.stdout),
+        };
         assert_eq!(shown(&ours), shown(&theirs), "standard output of {about}");
         let code = match shows_a_failure(args, &ours) {
             true => Some(1),
