@@ -100,7 +100,7 @@ pub fn ineffective(document: &Map<String, Value>) -> Vec<String> {
         at(document, &["postgresql", *key]).filter(|value| !value.is_null())?;
         let exposed = match *key {
             "authentication" => {
-                ". Remove it and change its passwords: GET /config and etcd show them in plain text"
+                ". Remove it and change its passwords: etcd shows them in plain text"
             }
             _ => "",
         };
@@ -118,7 +118,11 @@ pub fn usable(
     before: &Map<String, Value>,
 ) -> (Map<String, Value>, Vec<Problem>) {
     let mut usable = document.clone();
-    let mut problems = Vec::new();
+    let hidden = crate::hidden::not_applied(&mut usable, Some(before));
+    let mut problems = Vec::from_iter(hidden.into_iter().map(|key| Problem {
+        key,
+        expected: String::from("the value itself, not the *** that hides it"),
+    }));
     for Described { path, key, .. } in keys::all() {
         // The dynamic postgresql section accepts all keys of the local section.
         let dynamic = match path.strip_prefix(PREFIX) {

@@ -95,7 +95,7 @@ struct Arguments {
     /// With --validate-config: accept ports that are in use
     #[arg(short, long)]
     ignore_listen_port: bool,
-    /// With --validate-config: print the merged configuration without its passwords
+    /// With --validate-config: print the merged configuration without its passwords and commands
     #[arg(short, long)]
     print: bool,
     /// With --validate-config: fail only for problems that prevent a start, and report the others as warnings

@@ -148,7 +148,7 @@ impl Driver {
             cancel,
         };
         let (ended, pace) = (ended.clone(), self.pace.clone());
-        let failure = self.shared.ctx.failure.clone();
+        let ctx = self.shared.ctx.clone();
         let progress = self.shared.ctx.progress.clone();
         progress.job_started(&job);
         tokio::spawn(async move {
@@ -162,13 +162,14 @@ impl Driver {
                 Ok(Err(err)) => (err.cause(), err.into()),
                 Err(panic) => (None, JobEnd::Failed(Failure::Other(chain(&panic)))),
             };
+            let end = super::tool::without_secrets(end, &ctx.config().postgresql, &ctx.cluster());
             tracing::info!(
                 job = id.0,
                 what = job.label(),
                 end = outcome(&end),
                 "job ended"
             );
-            failure.note(&job, &end, cause);
+            ctx.failure.note(&job, &end, cause);
             progress.job_ended(&job, &end);
             let at = clock::now();
             pace.fresh().await;

@@ -4,6 +4,7 @@
 pub mod dsn;
 
 pub use crate::error::GenerateError;
+pub use crate::placeholders::FIXME;
 
 use super::effective::{CONTROLLED, Rule};
 use super::env::{self, Captured};
@@ -13,9 +14,6 @@ use std::fs;
 use std::io::{self, Write as _};
 use std::net::{IpAddr, ToSocketAddrs as _};
 use std::path::Path;
-
-/// The placeholder for a value that the operator must fill in.
-pub const FIXME: &str = "#FIXME";
 
 /// `--generate-sample-config`.
 ///
@@ -76,6 +74,7 @@ pub fn template(environment: &Captured) -> Map<String, Value> {
         },
         "restapi": {
             "listen": format!("{address}:8008"), "connect_address": format!("{address}:8008"),
+            "authentication": {"username": "admin", "password": FIXME},
         },
         "bootstrap": {"dcs": {
             "ttl": 30, "loop_wait": 10, "retry_timeout": 10,

@@ -204,12 +204,7 @@ fn secrets_are_hidden_in_what_is_printed() {
     for secret in ["s1", "s2", "s3", "s4", "s5", "s6", "s7"] {
         assert!(!text.contains(secret), "{secret} in {text}");
     }
-    for shown in [
-        "username: b",
-        "http://c:***@d:2379",
-        "http://e:2379",
-        "username: f",
-    ] {
+    for shown in ["username: b", "url: '***'", "http://e:2379", "username: f"] {
         assert!(text.contains(shown), "{shown} in {text}");
     }
 }

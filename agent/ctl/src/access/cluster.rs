@@ -92,9 +92,17 @@ impl Cluster {
             .collect()
     }
 
+    /// The dynamic configuration, unless it comes from members that have hidden a part of it.
+    pub fn complete_config(&self) -> Option<&serde_json::Map<String, serde_json::Value>> {
+        let document = self.view.config.document()?;
+        let is_partial =
+            self.etcd_away.is_some() && garden_config::hidden::is_partly_hidden(document);
+        (!is_partial).then_some(document)
+    }
+
     /// The cluster's state in the form from which [`garden_report::overview`] derives problems and the failover forecast.
     pub fn facts(&self) -> Facts {
-        let problems = self.view.config.document().map(dynamic::problems);
+        let problems = self.complete_config().map(dynamic::problems);
         let problems = problems.into_iter().flatten();
         Facts {
             scope: self.scope.clone(),

@@ -173,6 +173,17 @@ impl Session {
             |(_, texts)| records::snapshot(texts),
         );
         let mut cluster = Cluster::new(scope, group.group, snapshot, etcd);
+        if cluster
+            .view
+            .config
+            .document()
+            .is_some_and(garden_config::hidden::is_partly_hidden)
+        {
+            console::note(
+                "the members show *** for the free text of the dynamic configuration, because this host or its credentials \
+                 may not change it: see restapi.authentication and restapi.allowlist",
+            );
+        }
         let urls = cluster.contacts();
         let answers = judged(self.ask_all(scope, &urls, None, ASK_LIMIT).await.iter())?;
         cluster.heard = live::refresh(&mut cluster.view, &answers);

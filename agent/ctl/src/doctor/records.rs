@@ -100,7 +100,7 @@ pub fn dynamic(patient: &Patient<'_>, notes: &mut Notes) {
             "/config is missing in etcd, so the defaults are in force. The leader writes the key when it has started",
         );
     }
-    let document = cluster.view.config.document();
+    let document = cluster.complete_config();
     let refused = super::refused_settings::check(patient, notes);
     let mut slips = document.map(slips).unwrap_or_default();
     slips.retain(|slip| !refused.contains(slip));

@@ -38,11 +38,15 @@ pub async fn edit(session: &Session, args: EditConfig) -> CtlResult<()> {
         );
     };
     let before = cluster.view.config.document().cloned().unwrap_or_default();
-    let after = if changes_named(&args) {
+    let mut after = if changes_named(&args) {
         changed(&before, &args)?
     } else {
         edited(&cluster, &before)?
     };
+    within_limits(limits::refusal(&before, &after))?;
+    garden_config::hidden::keep(&before, &mut after)
+        .or_else(|why| says(why, "nothing was changed"))?;
+    // The kept values count, too.
     within_limits(limits::refusal(&before, &after))?;
     let texts = [&before, &after].map(|map| config_text(&Value::Object(map.clone())));
     let [before_text, after_text] = &texts;

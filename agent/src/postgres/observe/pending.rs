@@ -3,6 +3,7 @@
 
 use super::monitor::{MonitorError, Pending, Session};
 use crate::clock;
+use garden_config::hidden::parameter;
 use proto::time::MonoTime;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -49,7 +50,12 @@ impl PendingRestart {
             self.tell_without_effect(&found.without_effect);
             (self.last, self.holds) = (found, Some((now + AGE_MAX, generation)));
         }
-        Ok(self.last.settings.clone())
+        // The open routes of the REST API show these values.
+        let hidden = |(name, (old, new)): (String, (String, String))| {
+            let values = (parameter(&name, old), parameter(&name, new));
+            (name, values)
+        };
+        Ok(self.last.settings.clone().into_iter().map(hidden).collect())
     }
 
     /// Warns once about each `ALTER SYSTEM` value that the command line overrides.

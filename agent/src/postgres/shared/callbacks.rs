@@ -114,7 +114,6 @@ fn script(ctx: &PgContext, call: &Call) -> Option<Tool> {
     let Some(mut words) = shell_words(command) else {
         tracing::error!(
             event = call.event,
-            command,
             "the callback is skipped: its command has an unclosed quotation mark or ends with a backslash"
         );
         return None;

@@ -3,6 +3,7 @@
 //! test also fails if one of them does not exist any more.
 
 use crate::validate::{TRACEBACK, Verdict, directory, files, ours, run};
+use garden_config::{hidden, yaml};
 use std::collections::BTreeMap;
 use std::net::TcpListener;
 use std::path::PathBuf;
@@ -175,9 +176,9 @@ fn ignore_listen_port_and_print_work_as_in_patroni() {
         &["--ignore-listen-port", "--print"],
     ] {
         let mut theirs = run(&patroni, dir, "a.yml", switches);
-        // Patroni prints passwords; we hide them.
-        for secret in ["secret-one", "secret-two", "secret-three"] {
-            theirs.printed = theirs.printed.replace(secret, "'***'");
+        // Patroni prints secrets; we hide them.
+        if let Ok(serde_json::Value::Object(document)) = yaml::from_str(&theirs.printed) {
+            theirs.printed = yaml::to_string(&hidden::hide(&document).into());
         }
         assert_eq!(ours(dir, "a.yml", switches), theirs, "{switches:?}");
     }

@@ -3,7 +3,10 @@
 //! Each program has its own process group, so that it can be killed with its children. Its output is captured up to a
 //! limit, and the agent's own variables are removed from its environment ([`env::child_env`]).
 
+mod configured;
 mod output;
+
+pub(crate) use configured::without_secrets;
 
 use crate::postgres::context::progress::Meter;
 use garden_config::env;

@@ -45,7 +45,16 @@ pub(super) fn masked(text: &str, hidden: &[Secret]) -> String {
 pub(super) fn secrets_in(command: &str) -> Vec<Secret> {
     let is_secret = |name: &str| {
         let name = name.to_ascii_lowercase();
-        let ends = ["key", "secret", "pass", "password", "passphrase", "token"];
+        let ends = [
+            "key",
+            "secret",
+            "secrets",
+            "pass",
+            "passwd",
+            "password",
+            "passphrase",
+            "token",
+        ];
         ends.iter().any(|end| name.ends_with(end))
     };
     let (mut found, mut before) = (Vec::new(), "");

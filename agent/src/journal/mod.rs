@@ -5,6 +5,8 @@
 //! left out and counted. The newest entries are kept in memory for the REST API, and read from the
 //! files when the agent starts.
 
+mod secrets;
+
 use garden_report::overview::evidence::Evidence;
 use garden_report::overview::silence::Silence;
 use proto::config::Settings;
@@ -175,7 +177,7 @@ impl Journal {
                 // leader's restarted agent must be running before the lease expires.
                 let work = move || {
                     reader.restore(&files);
-                    file.run(&receiver);
+                    file.without_earlier_secrets().run(&receiver);
                 };
                 match thread.spawn(work) {
                     Ok(_) => Some(sender),
@@ -279,7 +281,6 @@ impl FileWriter {
         if let Some(dir) = path.parent() {
             std::fs::create_dir_all(dir)?;
         }
-        // The journal contains the dynamic configuration, which may include a password.
         let mut options = OpenOptions::new();
         let file = options.create(true).append(true).mode(MODE).open(path)?;
         file.set_permissions(Permissions::from_mode(MODE))?;
@@ -290,6 +291,18 @@ impl FileWriter {
             size,
             name_unsynced: true,
         })
+    }
+
+    /// Hides the secrets that an earlier version has written, and opens the file again.
+    fn without_earlier_secrets(self) -> Self {
+        let hidden = secrets::hide_in_file(&older(&self.path))
+            .and_then(|()| secrets::hide_in_file(&self.path));
+        if let Err(err) = hidden {
+            tracing::warn!(
+                "the decision journal may still have secrets of an earlier version: {err}"
+            );
+        }
+        Self::open(&self.path).unwrap_or(self)
     }
 
     fn run(mut self, entries: &Receiver<ToWriter>) {
@@ -325,8 +338,7 @@ impl FileWriter {
     }
 
     fn write(&mut self, entry: &Entry) -> std::io::Result<()> {
-        let mut line = serde_json::to_vec(entry)?;
-        line.push(b'\n');
+        let line = secrets::line(serde_json::to_value(entry)?).into_bytes();
         if self.size > FILE_BYTES_MAX {
             self.file.sync_data()?;
             std::fs::rename(&self.path, older(&self.path))?;
@@ -368,6 +380,16 @@ pub enum Replayed {
     },
 }
 
+/// Whether two decisions are equal, apart from the text that the journal hides.
+fn is_same(recorded: &Decision, now: &Decision) -> bool {
+    let shown = |decision: &Decision| {
+        let mut value = serde_json::to_value(decision).ok()?;
+        secrets::hide_in(&mut value);
+        Some(value)
+    };
+    recorded == now || shown(recorded).is_some_and(|recorded| Some(recorded) == shown(now))
+}
+
 fn same_rule(recorded: &Decision, now: &Decision) -> String {
     let names = |decision: &Decision| {
         let names: Vec<String> = decision.actions.iter().map(action_name).collect();
@@ -389,7 +411,7 @@ pub fn replay(text: &str) -> Vec<Replayed> {
         },
         Ok(entry) => {
             let (now, _) = proto::core::decide(&entry.observation, &entry.memory, &entry.settings);
-            if now == entry.decision {
+            if is_same(&entry.decision, &now) {
                 let rule = now.reason.rule();
                 Replayed::Same {
                     reason: format!("{rule}: {}", now.reason),
