@@ -1,5 +1,5 @@
 //! Who may send requests that change something. Three checks, and all must pass: source address, client certificate,
-//! basic authentication.
+//! basic authentication. Where none is configured, only this machine and the members are admitted.
 
 use super::answer::Answer;
 use super::shared::{Caller, Shared};
@@ -12,6 +12,7 @@ use base64::Engine as _;
 use garden_config::secret::Secret;
 use garden_config::{RestApiConfig, VerifyClient};
 use proto::dcs::ClusterView;
+use proto::procedure::Procedure;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +27,17 @@ pub(super) enum Access {
     /// Like `Checked`, for requests of the leader, which also come while etcd is unavailable.
     /// `allowlist_include_members` uses the last known addresses of the members.
     Members,
+    /// Like `Members`, for the requests that keep a primary running. The implied allowlist does not apply: a leader
+    /// that sends from a second address would be refused, and would stop writes in an etcd outage.
+    Leader,
 }
+
+/// The refusal of the implied allowlist. `patronictl` prints it.
+const NOT_A_MEMBER: &str = "Access is denied: without a password or a client certificate, only the members' hosts \
+    may send this request. Set restapi.authentication, or add this host to restapi.allowlist";
+
+/// How long an open route waits for DNS before it treats the caller as a stranger.
+const OPEN_ROUTE_LIMIT: Duration = Duration::from_millis(500);
 
 /// The prefix length of IPv4-mapped IPv6 addresses (`::ffff:0:0/96`).
 const MAPPED_BITS: u32 = 96;
@@ -142,7 +153,7 @@ impl Allowlist {
     async fn admits(&self, source: IpAddr, access: Access, view: Option<&ClusterView>) -> bool {
         // An agent that started during an etcd outage knows no members. It skips the member check for the leader's
         // requests, because refusing a failsafe request would stop the primary.
-        let members = self.include_members && (access != Access::Members || view.is_some());
+        let members = self.include_members && (access == Access::Checked || view.is_some());
         if !self.configured && !members {
             return true;
         }
@@ -159,7 +170,7 @@ impl Allowlist {
         };
         let keys = view.members.values();
         let mut urls: Vec<_> = keys.filter_map(|m| m.record.api_url.as_ref()).collect();
-        if let (Access::Members, Some(listed)) = (access, &view.failsafe) {
+        if let (Access::Members | Access::Leader, Some(listed)) = (access, &view.failsafe) {
             // Also use `/failsafe`, because the member key of a leader that cannot reach etcd expires.
             urls.extend(listed.members.values());
         }
@@ -224,37 +235,100 @@ pub(super) async fn guard(
     request: Request,
     next: Next,
 ) -> Response {
-    let (published, config) = (shared.published(), shared.config());
-    let view = match access {
-        Access::Members => &published.last_view,
-        Access::Open | Access::Checked => &published.view,
+    let (headers, path) = (request.headers(), request.uri().path());
+    let checked = async {
+        check_origin(headers, &shared.config().restapi)?;
+        check_address(&shared, caller.address, access, path).await?;
+        check_identity(&caller, headers, &shared.config().restapi)
     };
-    let (allowlist, view) = (shared.allowlist(), view.as_deref());
-    let (headers, restapi) = (request.headers(), &config.restapi);
-    match check(&caller, headers, access, &allowlist, restapi, view).await {
+    match checked.await {
         Ok(()) => next.run(request).await,
         Err(refusal) => refusal.into_response(),
     }
 }
 
-/// Checks the caller's access. The error is the response that refuses the request.
-async fn check(
-    caller: &Caller,
-    headers: &HeaderMap,
-    access: Access,
-    allowlist: &Allowlist,
-    config: &RestApiConfig,
-    view: Option<&ClusterView>,
-) -> Result<(), Answer> {
-    if is_from_another_site(headers, config) {
-        return Err(Answer::text(
+/// Whether the caller of an open route would pass the protected routes, and so may see secrets.
+pub(super) async fn sees_secrets(shared: &Shared, caller: &Caller, headers: &HeaderMap) -> bool {
+    let config = shared.config();
+    let address = check_address(shared, caller.address, Access::Checked, "");
+    check_origin(headers, &config.restapi).is_ok()
+        && check_identity(caller, headers, &config.restapi).is_ok()
+        && matches!(
+            tokio::time::timeout(OPEN_ROUTE_LIMIT, address).await,
+            Ok(Ok(()))
+        )
+}
+
+fn check_origin(headers: &HeaderMap, config: &RestApiConfig) -> Result<(), Answer> {
+    match is_from_another_site(headers, config) {
+        true => Err(Answer::text(
             403,
             "a page of another site may not send this request: name that site in Access-Control-Allow-Origin of restapi.http_extra_headers",
-        ));
+        )),
+        false => Ok(()),
     }
-    if !allowlist.admits(caller.address, access, view).await {
+}
+
+async fn check_address(
+    shared: &Shared,
+    source: IpAddr,
+    access: Access,
+    path: &str,
+) -> Result<(), Answer> {
+    let (published, allowlist) = (shared.published(), shared.allowlist());
+    let view = match access {
+        Access::Members | Access::Leader => &published.last_view,
+        Access::Open | Access::Checked => &published.view,
+    };
+    if !allowlist.admits(source, access, view.as_deref()).await {
         return Err(Answer::text(403, "Access is denied"));
     }
+    let is_protected = allowlist.configured
+        || allowlist.include_members
+        || shared.config().restapi.identifies_callers();
+    if is_protected || access == Access::Leader || source.is_loopback() {
+        return Ok(());
+    }
+    // The implied allowlist. Its worst case is an operator's host that is no member; the refusal names the remedy.
+    let mut urls = vec![&published.settings.api_url];
+    urls.extend(published.last_view.iter().flat_map(|view| api_urls(view)));
+    let is_step = path.starts_with("/garden/procedure");
+    match is_among(source, &urls).await || (is_step && takes_part(shared, source).await?) {
+        true => Ok(()),
+        false => Err(Answer::text(403, NOT_A_MEMBER)),
+    }
+}
+
+/// The members' REST URLs. `/failsafe` also has those whose keys have expired.
+fn api_urls(view: &ClusterView) -> Vec<&String> {
+    let keys = view.members.values();
+    let listed = view.failsafe.iter().flat_map(|list| list.members.values());
+    keys.filter_map(|member| member.record.api_url.as_ref())
+        .chain(listed)
+        .collect()
+}
+
+/// Whether `source` is a member of the running upgrade or restore. A parked member has no key in etcd and watches none,
+/// so etcd is read for each request, one at a time, because strangers can cause that.
+async fn takes_part(shared: &Shared, source: IpAddr) -> Result<bool, Answer> {
+    static READING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+    let snapshot = {
+        let _turn = READING.lock().await;
+        shared.state.etcd.read(shared.etcd_limit()).await
+    };
+    let snapshot = snapshot.ok_or_else(|| Answer::text(503, "its agent cannot read etcd"))?;
+    let procedure = Procedure::read(&snapshot).ok().flatten();
+    let view = ClusterView::read(&snapshot);
+    let mut urls = api_urls(&view);
+    urls.extend(procedure.iter().flat_map(|found| found.members.values()));
+    Ok(is_among(source, &urls).await)
+}
+
+fn check_identity(
+    caller: &Caller,
+    headers: &HeaderMap,
+    config: &RestApiConfig,
+) -> Result<(), Answer> {
     let verify = config
         .tls
         .as_ref()

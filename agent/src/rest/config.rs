@@ -31,7 +31,7 @@ fn unconfirmed(code: u16, why: &str) -> Answer {
 
 /// Merges the changes into the dynamic configuration in etcd. The result is stored only if the
 /// configuration was not changed concurrently.
-pub(super) async fn patch(State(shared): State<Arc<Shared>>, Body(changes): Body) -> Answer {
+pub(super) async fn patch(State(shared): State<Arc<Shared>>, Body(mut changes): Body) -> Answer {
     let limit = shared.etcd_limit();
     let Some(snapshot) = shared.state.etcd.read(limit).await else {
         return Answer::page(503);
@@ -43,6 +43,9 @@ pub(super) async fn patch(State(shared): State<Arc<Shared>>, Body(changes): Body
     else {
         return Answer::page_because(503, NOTHING_TO_MERGE_INTO);
     };
+    if let Err(why) = garden_config::hidden::keep(&document, &mut changes) {
+        return Answer::text(400, why);
+    }
     let before = document.clone();
     if merge(&mut document, &changes) {
         if let Some(why) = refusal(&before, &document) {
@@ -60,13 +63,16 @@ pub(super) async fn patch(State(shared): State<Arc<Shared>>, Body(changes): Body
 }
 
 /// Replaces the whole document, unless the stored one is the same. Responds with the request's document.
-pub(super) async fn put(State(shared): State<Arc<Shared>>, Body(document): Body) -> Answer {
+pub(super) async fn put(State(shared): State<Arc<Shared>>, Body(mut document): Body) -> Answer {
     let limit = shared.etcd_limit();
     let Some(snapshot) = shared.state.etcd.read(limit).await else {
         return Answer::page(502);
     };
     let view = ClusterView::read(&snapshot);
     let old = view.config.document();
+    if let Err(why) = garden_config::hidden::keep(old.unwrap_or(&Map::new()), &mut document) {
+        return Answer::text(400, why);
+    }
     if let Some(why) = refusal(old.unwrap_or(&Map::new()), &document) {
         return Answer::text(400, why);
     }

@@ -1,7 +1,7 @@
 //! The extractors of the handlers. They run in the order of a handler's parameters, with the body last.
 
 use super::answer::Answer;
-use super::shared::Shared;
+use super::shared::{Caller, Shared};
 use axum::body::Bytes;
 use axum::extract::{FromRequest, FromRequestParts, Request};
 use axum::http::StatusCode;
@@ -28,6 +28,36 @@ impl FromRequestParts<Arc<Shared>> for Now {
 
     async fn from_request_parts(_: &mut Parts, shared: &Arc<Shared>) -> Result<Self, Infallible> {
         Ok(Self(shared.published()))
+    }
+}
+
+/// Decides how much of the dynamic configuration an open route shows to its caller.
+pub(super) struct Reader {
+    sees_secrets: bool,
+}
+
+impl Reader {
+    /// The document as this caller may see it.
+    pub(super) fn shown(&self, document: &Map<String, Value>) -> Map<String, Value> {
+        match self.sees_secrets {
+            true => document.clone(),
+            false => garden_config::hidden::hide(document),
+        }
+    }
+}
+
+impl FromRequestParts<Arc<Shared>> for Reader {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(
+        parts: &mut Parts,
+        shared: &Arc<Shared>,
+    ) -> Result<Self, Infallible> {
+        let sees_secrets = match parts.extensions.get::<Caller>() {
+            Some(caller) => super::access::sees_secrets(shared, caller, &parts.headers).await,
+            None => false,
+        };
+        Ok(Self { sees_secrets })
     }
 }
 

@@ -3,7 +3,7 @@
 
 use super::RestRequest;
 use super::answer::Answer;
-use super::extract::{Now, Parameters};
+use super::extract::{Now, Parameters, Reader};
 use super::shared::Shared;
 use crate::clock;
 use crate::lease::peers::{FRESH_POSITION, READING};
@@ -16,7 +16,7 @@ use garden_report::rest::json::to_text;
 use garden_report::rest::records as records_of;
 use garden_report::rest::{Published, Query, cluster_document, peer, status_document};
 use proto::config::ClusterConfig;
-use proto::dcs::ConfigRecord;
+use proto::dcs::{ConfigRecord, Key};
 use proto::time::MonoTime;
 use serde_json::json;
 use std::sync::Arc;
@@ -130,9 +130,11 @@ pub(super) async fn history(Now(published): Now) -> Answer {
 }
 
 /// `GET /config`.
-pub(super) async fn config(Now(published): Now) -> Answer {
+pub(super) async fn config(reader: Reader, Now(published): Now) -> Answer {
     match published.view.as_deref().map(|view| &view.config) {
-        Some(ConfigRecord::Document { document, .. }) => Answer::json(200, to_text(document)),
+        Some(ConfigRecord::Document { document, .. }) => {
+            Answer::json(200, to_text(&reader.shown(document)))
+        }
         Some(ConfigRecord::Absent) => {
             Answer::page_because(502, "there is no configuration in etcd")
         }
@@ -163,7 +165,7 @@ pub(super) async fn metrics(State(shared): State<Arc<Shared>>, Now(published): N
 
 /// `GET /garden/records`: the last known etcd keys, which `gardenctl` shows when etcd does not
 /// respond.
-pub(super) async fn records(State(shared): State<Arc<Shared>>) -> Answer {
+pub(super) async fn records(reader: Reader, State(shared): State<Arc<Shared>>) -> Answer {
     let Some(seen) = shared.last_seen() else {
         let why = "this agent has not reached etcd since it was started";
         return Answer::page_because(503, why);
@@ -172,7 +174,12 @@ pub(super) async fn records(State(shared): State<Arc<Shared>>) -> Answer {
     // published for a while after etcd has stopped responding.
     let age = clock::wall().0 - shared.published().dcs_last_seen.0;
     let age = age.max(0) / 1000;
-    let doc = json!({"age_seconds": age, "records": records_of::texts(&seen)});
+    let mut texts = records_of::texts(&seen);
+    if let Some(document) = seen.config.document() {
+        let text = json!(reader.shown(document)).to_string();
+        texts.insert(Key::Config.to_string(), text.into());
+    }
+    let doc = json!({"age_seconds": age, "records": texts});
     Answer::json(200, to_text(&doc))
 }
 

@@ -60,7 +60,7 @@ const fn operation(
 /// All operations, for the OpenAPI document.
 pub(super) type Operations = Arc<[Operation]>;
 
-use Access::{Checked, Members, Open};
+use Access::{Checked, Leader, Members, Open};
 use BodyRule::{Mandatory, None as NoBody, Optional};
 
 /// Builds the router with all routes of the REST API.
@@ -78,7 +78,7 @@ pub(super) fn router(shared: Arc<Shared>) -> Router {
         .on(operation("GET", "patroni", Open, NoBody, &[200], "The status of this member."), read::status)
         .on(operation("GET", "cluster", Open, NoBody, &[200, 503], "All members."), read::cluster)
         .on(operation("GET", "history", Open, NoBody, &[200, 503], "One line for each finished timeline."), read::history)
-        .on(operation("GET", "config", Open, NoBody, &[200, 502, 503], "The dynamic configuration."), read::config)
+        .on(operation("GET", "config", Open, NoBody, &[200, 502, 503], "The dynamic configuration. Its free text is hidden from callers who may not change it."), read::config)
         .on(operation("GET", "metrics", Open, NoBody, &[200], "Metrics for Prometheus."), read::metrics)
         .on(operation("GET", "failsafe", Open, NoBody, &[200, 502], "The members that must all agree before a primary continues without etcd."), read::failsafe)
         .on(operation("GET", "garden", Open, NoBody, &[200], "The last decision of this member, and its reason."), report::garden)
@@ -97,7 +97,7 @@ pub(super) fn router(shared: Arc<Shared>) -> Router {
         .on(operation("GET", "garden/profile", Members, NoBody, &[200, 401, 403, 503], "The settings, access rules and certificate with which this member would lead."), profile::show)
         .on(operation("GET", "garden/lost", Checked, NoBody, &[200, 401, 403], "The diverged WAL that this member has discarded, with its commits by table."), lost::list)
         .on(operation("POST", "garden/lost", Checked, NoBody, &[200, 401, 403, 409], "Allow this member to discard the commits for which it awaits approval."), lost::approve)
-        .on(operation("GET", "garden/heartbeats", Members, NoBody, &[101, 401, 403, 426, 503], "The leader opens the connection for its heartbeats."), heartbeats::open)
+        .on(operation("GET", "garden/heartbeats", Leader, NoBody, &[101, 401, 403, 426, 503], "The leader opens the connection for its heartbeats."), heartbeats::open)
         .on(operation("GET", "openapi.json", Open, NoBody, &[200], "This document."), openapi::document)
         .on(operation("PATCH", "config", Checked, Mandatory, &[200, 400, 401, 403, 409, 411, 503], "Merge into the dynamic configuration."), config::patch)
         .on(operation("PUT", "config", Checked, Mandatory, &[200, 400, 401, 403, 411, 502], "Replace the dynamic configuration."), config::put)
@@ -109,7 +109,7 @@ pub(super) fn router(shared: Arc<Shared>) -> Router {
         .on(operation("POST", "switchover", Checked, Mandatory, &[200, 202, 400, 401, 403, 411, 412, 422, 503], "Make another member the leader, now or at a scheduled time."), handover::switchover)
         .on(operation("POST", "failover", Checked, Mandatory, &[200, 202, 400, 401, 403, 411, 412, 422, 503], "Make a candidate the leader, also when there is no leader."), handover::failover)
         .on(operation("DELETE", "switchover", Checked, NoBody, &[200, 401, 403, 404, 409], "Cancel a switchover that is scheduled, or that this leader is preparing."), handover::cancel)
-        .on(operation("POST", "failsafe", Members, Mandatory, &[200, 400, 401, 403, 411, 500, 502, 503], "A primary asks whether it may continue without etcd."), jobs::failsafe)
+        .on(operation("POST", "failsafe", Leader, Mandatory, &[200, 400, 401, 403, 411, 500, 502, 503], "A primary asks whether it may continue without etcd."), jobs::failsafe)
         .on(operation("POST", "citus", Checked, Mandatory, &[200, 400, 401, 403, 411], "Kept for compatibility; does nothing."), jobs::other_clusters)
         .on(operation("POST", "mpp", Open, Mandatory, &[200, 400, 411], "Kept for compatibility; does nothing."), jobs::other_clusters)
         .into_router()
@@ -153,7 +153,7 @@ impl Table {
         let methods = methods.unwrap_or_else(|| any(anything_else).head(anything_else));
         let methods = match operation.access {
             Open => methods.on(filter, handler),
-            Checked | Members => methods.on(
+            Checked | Members | Leader => methods.on(
                 filter,
                 handler.layer(from_fn_with_state(gate, access::guard)),
             ),
