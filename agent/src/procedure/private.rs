@@ -3,7 +3,7 @@
 
 use super::programs::Programs;
 use super::state::create_private;
-use crate::postgres::conf::escape;
+use crate::postgres::conf::{escape, hba};
 use crate::postgres::pgdata;
 use crate::postgres::tool::Tool;
 use anyhow::{Result, bail};
@@ -56,14 +56,20 @@ pub(super) struct Private {
     pub config_file: PathBuf,
     /// The server loads the member's certificates and access rules, so a login may fail.
     pub as_member: bool,
+    /// The role that has created the cluster. The agent's user may log in as this role and as the superuser.
+    pub install_user: Option<String>,
 }
 
 impl Private {
     /// The options for `pg_ctl -o`, quoted for its shell.
     pub async fn options(&self, more: &[&str]) -> Result<String> {
         create_private(&self.work)?;
-        fs::write(self.work.join("hba"), "local all all trust\n")?;
-        fs::write(self.work.join("ident"), "")?;
+        let rule = format!("local all all peer map={}\n", hba::PEER_MAP);
+        fs::write(self.work.join("hba"), rule)?;
+        let superuser = postgres::user_of(&self.programs.ctx.config().postgresql.superuser);
+        let roles = self.install_user.iter().chain([&superuser]);
+        let map: String = roles.map(|role| hba::peer_mapping(role)).collect();
+        fs::write(self.work.join("ident"), map)?;
         let paths = [
             ("config_file", self.config_file.clone()),
             ("data_directory", self.programs.ctx.data_dir()),

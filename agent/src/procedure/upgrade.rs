@@ -48,6 +48,7 @@ pub(super) fn server(programs: &Programs, state: &State, layout: &Layout, dir: &
         work: state.work(),
         config_file: conf::main_file(&old.postgresql),
         as_member: false,
+        install_user: install_user(state).ok().map(str::to_owned),
     }
 }
 
@@ -59,6 +60,7 @@ pub(super) fn server_as_member(programs: &Programs, state: &State, layout: &Layo
         programs,
         work: state.work(),
         as_member: true,
+        install_user: None,
     }
 }
 
@@ -92,7 +94,12 @@ async fn initdb_staged(programs: &Programs, state: &State) -> Result<()> {
 pub(super) async fn initdb(server: &Private, state: &State, more: &[&str]) -> Result<()> {
     server.discard().await?;
     let programs = &server.programs;
-    let mut args = [&["--auth=trust", "--locale=C"], more].concat();
+    let fixed = [
+        "--auth-local=peer",
+        "--auth-host=scram-sha-256",
+        "--locale=C",
+    ];
+    let mut args = [&fixed, more].concat();
     args.extend(state.initdb.iter().map(String::as_str));
     if programs.ctx.major_version().await? >= 18 && !args.contains(&"--data-checksums") {
         args.push("--no-data-checksums");

@@ -123,7 +123,7 @@ pub(super) fn of_new_cluster(config: &AgentConfig, local: &Map<String, Value>) -
     problems.extend(unread.map(|key| format!("{key}: expected {EXPECTED_RULES}")));
     let pg = &config.postgresql;
     if pg.pg_hba.is_none() && pg.pg_hba_by_role.is_empty() && bootstrap.pg_hba.is_empty() {
-        // A misplaced `pg_hba` is ignored, so the cluster would run with initdb's rules, which trust every local user.
+        // A misplaced `pg_hba` is ignored, so the cluster would run with initdb's rules, which admit no other host.
         for (section, map) in [("", local), ("bootstrap.dcs.", &dcs)] {
             if map.get("pg_hba").is_some_and(truthy) {
                 problems.push(format!(
@@ -133,6 +133,10 @@ pub(super) fn of_new_cluster(config: &AgentConfig, local: &Map<String, Value>) -
         }
     }
     problems.extend(small_wal_sizes(bootstrap, pg));
+    // A standby cluster creates no roles: it must use the passwords of its source.
+    if !dcs.get("standby_cluster").is_some_and(truthy) {
+        problems.extend(crate::placeholders::refusal(config));
+    }
     problems
 }
 

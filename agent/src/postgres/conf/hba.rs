@@ -1,13 +1,12 @@
 //! `pg_hba.conf` and `pg_ident.conf`: replaced as a whole by the configured lines, or left alone.
 
+use garden_client::postgres::user_of;
 use garden_config::{ConfRole, Credentials, PostgresConfig};
-use std::path::Path;
+
+pub use crate::postgres::pgdata::bootstrap_rules::{BOOTSTRAP_HEADER, is_bootstrap_hba};
 
 const HEADER: &str = "# Written by garden-agent: changes made here are lost.\n\
                       # Change the agent's configuration instead.\n";
-
-/// The first line of the temporary `pg_hba.conf` during a custom bootstrap.
-pub const BOOTSTRAP_HEADER: &str = "# Written by garden-agent for the time of the bootstrap only.";
 
 /// The content of `pg_hba.conf`; `None` if the agent does not manage the file.
 pub fn hba(pg: &PostgresConfig, role: ConfRole) -> Option<String> {
@@ -55,26 +54,28 @@ fn content(by_role: Option<&Vec<String>>, base: Option<&Vec<String>>) -> Option<
     Some(text)
 }
 
-/// The rules during a custom bootstrap: only local connections as the superuser or the replication user, with `trust`.
-pub fn bootstrap_hba(superuser: &str, replication: &Credentials) -> String {
-    let mut text = format!("{BOOTSTRAP_HEADER}\n");
-    let mut rule = |database: &str, user: &str| {
-        let user = quote(user);
-        text.push_str(&format!("local {database} {user} trust\n"));
-        // `samehost` is needed if the server does not listen on a loopback address.
-        for net in ["127.0.0.1/32", "::1/128", "samehost"] {
-            text.push_str(&format!("host {database} {user} {net} trust\n"));
-        }
+/// The map in `pg_ident.conf` that lets the agent's system user log in as a role of another name.
+pub const PEER_MAP: &str = "garden_agent";
+
+/// The line of [`PEER_MAP`] for one role.
+pub fn peer_mapping(role: &str) -> String {
+    let system_user = user_of(&Credentials::default());
+    format!("{PEER_MAP} {} {}\n", quote(&system_user), quote(role))
+}
+
+/// The rules during a custom bootstrap, when the superuser may still have the backup's password. The agent's system
+/// user logs in through the socket, with [`PEER_MAP`] if `mapped`. The worst case is a server without a socket: only
+/// the password helps then.
+pub fn bootstrap_hba(superuser: &str, mapped: bool) -> String {
+    let user = quote(superuser);
+    let map = match mapped {
+        true => format!(" map={PEER_MAP}"),
+        false => String::new(),
     };
-    rule("all", superuser);
-    rule("replication", superuser);
-    if let Some(user) = replication
-        .username
-        .as_deref()
-        .filter(|user| *user != superuser)
-    {
-        rule("replication", user);
-        rule("all", user);
+    let mut text = format!("{BOOTSTRAP_HEADER}\nlocal all {user} peer{map}\n");
+    // `samehost` is needed if the server does not listen on a loopback address. `md5` also takes SCRAM passwords.
+    for net in ["127.0.0.1/32", "::1/128", "samehost"] {
+        text.push_str(&format!("host all {user} {net} md5\n"));
     }
     text
 }
@@ -82,15 +83,6 @@ pub fn bootstrap_hba(superuser: &str, replication: &Credentials) -> String {
 /// Quotes a role name, so that `all` or `+admins` has no special meaning.
 fn quote(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
-}
-
-/// Whether the file holds the rules of [`bootstrap_hba`].
-pub fn is_bootstrap_hba(path: &Path) -> bool {
-    let text = garden_client::disk::read_small(path)
-        .ok()
-        .flatten()
-        .unwrap_or_default();
-    text.starts_with(BOOTSTRAP_HEADER.as_bytes())
 }
 
 #[cfg(test)]
@@ -113,30 +105,14 @@ mod tests {
     }
 
     #[test]
-    fn bootstrap_rules_admit_the_two_users_of_this_machine_only() {
-        let replication = Credentials {
-            username: Some("rep\"l".into()),
-            ..Credentials::default()
-        };
+    fn bootstrap_rules_admit_only_the_superuser_and_trust_nobody() {
         expect![[r#"
             # Written by garden-agent for the time of the bootstrap only.
-            local all "postgres" trust
-            host all "postgres" 127.0.0.1/32 trust
-            host all "postgres" ::1/128 trust
-            host all "postgres" samehost trust
-            local replication "postgres" trust
-            host replication "postgres" 127.0.0.1/32 trust
-            host replication "postgres" ::1/128 trust
-            host replication "postgres" samehost trust
-            local replication "rep""l" trust
-            host replication "rep""l" 127.0.0.1/32 trust
-            host replication "rep""l" ::1/128 trust
-            host replication "rep""l" samehost trust
-            local all "rep""l" trust
-            host all "rep""l" 127.0.0.1/32 trust
-            host all "rep""l" ::1/128 trust
-            host all "rep""l" samehost trust
+            local all "bo""ss" peer map=garden_agent
+            host all "bo""ss" 127.0.0.1/32 md5
+            host all "bo""ss" ::1/128 md5
+            host all "bo""ss" samehost md5
         "#]]
-        .assert_eq(&bootstrap_hba("postgres", &replication));
+        .assert_eq(&bootstrap_hba("bo\"ss", true));
     }
 }

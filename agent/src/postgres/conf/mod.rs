@@ -58,9 +58,9 @@ pub struct ConfState {
     /// `recovery_target_timeline` as a number; `None`: `latest`. A promoted standby keeps the value that it was started
     /// with.
     pub timeline: Option<Timeline>,
-    /// For a custom bootstrap: `pg_hba.conf` trusts this machine's superuser and rejects other
+    /// For a custom bootstrap: `pg_hba.conf` admits the agent as the superuser and rejects other
     /// clients. The next write without this flag restores the real file.
-    pub bootstrap_trust: bool,
+    pub bootstrap_rules: bool,
     /// A custom bootstrap's `recovery_conf`: written instead of the standby's settings, with
     /// `recovery.signal` unless it asks for standby mode.
     pub custom_recovery: Option<Map<String, Value>>,
@@ -383,22 +383,49 @@ pub(super) fn write_access_rules(
     pg: &PostgresConfig,
     state: &ConfState,
 ) -> Result<bool, ConfError> {
-    let mut changed = write_hba(pg, state)?;
-    if let Some(text) = hba::ident(pg, settings::conf_role(state)) {
-        changed |= replace(pg, &settings::ident_file(pg), &text)?;
+    let changed = write_ident(pg, state)?;
+    Ok(write_hba(pg, state)? || changed)
+}
+
+/// Whether the rules of a custom bootstrap need [`hba::PEER_MAP`].
+fn needs_peer_map(pg: &PostgresConfig) -> bool {
+    hba::is_ours(pg) && connect::user_of(&pg.superuser) != connect::user_of(&Default::default())
+}
+
+/// Writes the configured lines. The line of [`hba::PEER_MAP`] is in the file only during a custom bootstrap.
+fn write_ident(pg: &PostgresConfig, state: &ConfState) -> Result<bool, ConfError> {
+    let (path, configured) = (
+        settings::ident_file(pg),
+        hba::ident(pg, settings::conf_role(state)),
+    );
+    let concerns_map = needs_peer_map(pg)
+        && (state.bootstrap_rules || hba::is_bootstrap_hba(&settings::hba_file(pg)));
+    if !concerns_map {
+        return configured.map_or(Ok(false), |text| replace(pg, &path, &text));
     }
-    Ok(changed)
+    let mapping = format!("\n{}", hba::peer_mapping(&connect::user_of(&pg.superuser)));
+    let found = read_small(&path).map_err(at("read", &path))?;
+    let found = String::from_utf8_lossy(&found.unwrap_or_default()).replace(&mapping, "");
+    let text = configured.unwrap_or(found);
+    match state.bootstrap_rules {
+        true => replace(pg, &path, &(text + &mapping)),
+        false => replace(pg, &path, &text),
+    }
 }
 
 fn write_hba(pg: &PostgresConfig, state: &ConfState) -> Result<bool, ConfError> {
     let path = settings::hba_file(pg);
     let backup = pg.config_dir.join("pg_hba.conf.real");
-    if state.bootstrap_trust && hba::is_ours(pg) {
+    if state.bootstrap_rules && hba::is_ours(pg) {
         if !hba::is_bootstrap_hba(&path) && path.exists() {
             std::fs::rename(&path, &backup).map_err(at("rename", &path))?;
         }
         let superuser = connect::user_of(&pg.superuser);
-        return replace(pg, &path, &hba::bootstrap_hba(&superuser, &pg.replication));
+        return replace(
+            pg,
+            &path,
+            &hba::bootstrap_hba(&superuser, needs_peer_map(pg)),
+        );
     }
     if let Some(text) = hba::hba(pg, settings::conf_role(state)) {
         return replace(pg, &path, &text);

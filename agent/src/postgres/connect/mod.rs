@@ -131,6 +131,20 @@ async fn to_local(
     application_name: &str,
     kind: SessionKind,
 ) -> Result<Client, ConnectError> {
+    let (client, _) = log_in_locally(ctx, database, application_name, kind).await?;
+    Ok(client)
+}
+
+/// Logs in as the superuser, and returns the socket too if only that has admitted the agent.
+///
+/// The rules of `initdb` and of a custom bootstrap ask for a password over TCP, which the agent may lack. TCP is still
+/// tried first, because the rules of an existing server may admit nothing else.
+async fn log_in_locally(
+    ctx: &PgContext,
+    database: Option<&str>,
+    application_name: &str,
+    kind: SessionKind,
+) -> Result<(Client, Option<Address>), ConnectError> {
     let config = ctx.config();
     let pg = &config.postgresql;
     let addresses = target::local(ctx, pg.use_unix_socket).await;
@@ -141,7 +155,17 @@ async fn to_local(
         kind,
         kept_password: None,
     };
-    first_of(&addresses, &session).await
+    let denied = match first_of(&addresses, &session).await {
+        Err(denied @ ConnectError::Denied(..)) => denied,
+        other => return other.map(|client| (client, None)),
+    };
+    let Some(socket) = target::socket_for_peer(ctx).await else {
+        return Err(denied);
+    };
+    match connect(&socket, &session).await {
+        Ok(client) => Ok((client, Some(socket))),
+        Err(_) => Err(denied),
+    }
 }
 
 /// A session with another server, in the configured database.

@@ -46,7 +46,14 @@ pub async fn local_conninfo(ctx: &PgContext) -> Result<String, ConnectError> {
     let config = ctx.config();
     let pg = &config.postgresql;
     let found = target::local(ctx, pg.use_unix_socket).await;
-    let (host, port) = match found.into_iter().next() {
+    // Without a password, the script gets the way that admits the agent.
+    let socket = match pg.superuser.password {
+        Some(_) => None,
+        None => {
+            (super::log_in_locally(ctx, None, "Patroni", super::SessionKind::Superuser).await.ok()).and_then(|(_, socket)| socket)
+        }
+    };
+    let (host, port) = match socket.into_iter().chain(found).next() {
         Some(Address::Socket(dir, port)) => (dir.to_string_lossy().into_owned(), port),
         Some(Address::Tcp(host, port)) => (host, port),
         None => return Err(ConnectError::NoAddress(String::from("no local address"))),

@@ -54,6 +54,23 @@ pub(crate) async fn local(ctx: &PgContext, socket: bool) -> Vec<Address> {
     vec![Address::Tcp(local_host(&pg.listen_hosts), port)]
 }
 
+/// The running server's socket, if the agent may depend on `peer` there: it has no password, or a custom bootstrap has
+/// not set that password yet.
+pub(super) async fn socket_for_peer(ctx: &PgContext) -> Option<Address> {
+    let config = ctx.config();
+    let find = move || {
+        let pg = &config.postgresql;
+        let rules = pg.config_dir.join("pg_hba.conf");
+        if pg.superuser.password.is_some() && !pgdata::bootstrap_rules::is_bootstrap_hba(&rules) {
+            return None;
+        }
+        let file = pgdata::read_postmaster_pid(&pg.data_dir).ok()??;
+        let dir = file.socket_dir.filter(|dir| !dir.is_empty())?;
+        Some(Address::Socket(pg.data_dir.join(dir), file.port?))
+    };
+    disk::on_disk(find).await?
+}
+
 fn configured_socket_dirs(pg: &PostgresConfig) -> Option<Vec<PathBuf>> {
     let list = pg.parameters.get("unix_socket_directories")?.as_str()?;
     Some(

@@ -159,7 +159,7 @@ pub const PRIMARY: ConfState = ConfState {
     standby: false,
     cut_off: false,
     timeline: None,
-    bootstrap_trust: false,
+    bootstrap_rules: false,
     custom_recovery: None,
     keep_existing_recovery: false,
     pauses_at_target: false,

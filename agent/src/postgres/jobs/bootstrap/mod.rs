@@ -1,6 +1,7 @@
 //! Bootstraps a new cluster: creates the data directory, starts PostgreSQL and creates the roles.
 
 mod aside;
+mod authentication;
 pub(crate) mod roles;
 
 use super::flush;
@@ -43,6 +44,8 @@ pub(crate) async fn run(job: &JobCx) -> Result<JobEnd, JobError> {
     // Earlier versions created a usable cluster in spite of the other problems.
     let mut unread = bootstrap.problems.clone();
     unread.retain(|problem| problem.contains("pg_hba") || problem.contains("pg_ident"));
+    unread.extend(garden_config::placeholders::refusal(&config));
+    unread.extend(authentication::lockout(&config.postgresql, bootstrap));
     if !unread.is_empty() {
         return Err(JobError::other(format!(
             "no cluster was created: {}",
@@ -155,7 +158,7 @@ async fn create(
     let pauses_at_target = keeps && pauses_at_target(job).await?;
     let state = ConfState {
         as_primary: true,
-        bootstrap_trust: method.is_some(),
+        bootstrap_rules: method.is_some(),
         sync_names: Some(String::new()),
         custom_recovery: method.and_then(|method| method.recovery_conf.clone()),
         keep_existing_recovery: keeps,
@@ -163,11 +166,7 @@ async fn create(
         ..ConfState::default()
     };
     first_start(job, config, &state).await?;
-    after_start(job, config, bootstrap).await?;
-    match method {
-        Some(method) => real_rules(job, config, method).await,
-        None => Ok(()),
-    }
+    after_start(job, config, bootstrap).await
 }
 
 /// Whether the recovery settings that the method has written end in a pause, which is PostgreSQL's default.
@@ -192,8 +191,11 @@ async fn pauses_at_target(job: &JobCx) -> Result<bool, JobError> {
 async fn real_rules(
     job: &JobCx,
     config: &AgentConfig,
-    method: &CustomMethod,
+    bootstrap: &BootstrapConfig,
 ) -> Result<(), JobError> {
+    let Some(method) = &bootstrap.method else {
+        return Ok(());
+    };
     let state = ConfState {
         as_primary: true,
         sync_names: Some(String::new()),
@@ -223,7 +225,9 @@ async fn initdb(
     let pg = &config.postgresql;
     let mut pgdata = std::ffi::OsString::from("--pgdata=");
     pgdata.push(&pg.data_dir);
-    let mut tool = Tool::new(job.ctx().bin("initdb"), &bootstrap.initdb).arg(pgdata);
+    let methods = authentication::options(pg);
+    let options = methods.iter().chain(&bootstrap.initdb);
+    let mut tool = Tool::new(job.ctx().bin("initdb"), options).arg(pgdata);
     if let Some(user) = &pg.superuser.username {
         tool = tool.arg(format!("--username={user}"));
     }

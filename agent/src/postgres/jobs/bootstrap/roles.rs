@@ -1,6 +1,6 @@
 //! The last steps of a bootstrap: creating roles and running `post_bootstrap`.
 
-use super::mark;
+use super::{mark, real_rules};
 use crate::postgres::connect::{self, Role};
 use crate::postgres::jobs::rewind::REWIND_FUNCTIONS;
 use crate::postgres::pgdata;
@@ -12,7 +12,8 @@ use postgres_protocol::escape::{escape_identifier, escape_literal};
 use std::sync::Arc;
 use tokio_postgres::Client;
 
-/// Creates the roles and runs `post_bootstrap`, in the same order as Patroni.
+/// Creates the roles and runs `post_bootstrap`, in the same order as Patroni. After a custom method, the real access
+/// rules are in force before the script runs, which may take hours.
 pub(super) async fn after_start(
     job: &JobCx,
     config: &AgentConfig,
@@ -25,18 +26,24 @@ pub(super) async fn after_start(
     if pg.superuser.username.is_some() && pg.superuser.password.is_some() {
         role(&client, &pg.superuser, "SUPERUSER LOGIN").await?;
     }
-    if let Some(words) = &bootstrap.post_bootstrap {
-        // Remove the "unfinished" marker file while the script runs. If a backup taken by the
-        // script contained the marker, the agent would treat a restore of that backup as an
-        // unfinished bootstrap and delete it (S7).
-        let (dir, what) = (pg.data_dir.clone(), mark(config));
-        let unmarked = dir.clone();
-        job.blocking(move || pgdata::clear_unfinished(&unmarked))
-            .await?;
-        post_bootstrap(job, words).await?;
-        job.blocking(move || pgdata::mark_unfinished(&dir, &what))
-            .await?;
-    }
+    let Some(words) = &bootstrap.post_bootstrap else {
+        standby_roles(&client, pg).await?;
+        return real_rules(job, config, bootstrap).await;
+    };
+    real_rules(job, config, bootstrap).await?;
+    // That may have restarted PostgreSQL.
+    let client = session(job, pg).await?;
+    quiet(&client).await?;
+    // Remove the "unfinished" marker file while the script runs. If a backup taken by the
+    // script contained the marker, the agent would treat a restore of that backup as an
+    // unfinished bootstrap and delete it (S7).
+    let (dir, what) = (pg.data_dir.clone(), mark(config));
+    let unmarked = dir.clone();
+    job.blocking(move || pgdata::clear_unfinished(&unmarked))
+        .await?;
+    post_bootstrap(job, words).await?;
+    job.blocking(move || pgdata::mark_unfinished(&dir, &what))
+        .await?;
     standby_roles(&client, pg).await
 }
 
