@@ -30,7 +30,7 @@ impl Answer {
 /// The largest response that is accepted.
 const ANSWER_BYTES_MAX: u64 = 4 << 20;
 
-/// Sends one request to a port of this machine.
+/// Sends one request to a port of this machine, with the login of the REST API unless it goes to etcd.
 ///
 /// # Errors
 /// When nothing responds with HTTP within `limit`.
@@ -42,8 +42,14 @@ pub async fn request(
     limit: Duration,
 ) -> Result<Answer> {
     let body = body.unwrap_or_default();
+    let is_for_etcd = path.starts_with("/v2/") || path.starts_with("/v3");
+    let login = if is_for_etcd {
+        ""
+    } else {
+        crate::template::REST_LOGIN
+    };
     let text = format!(
-        "{method} {path} HTTP/1.0\r\nHost: {}\r\nContent-Type: application/json\r\n\
+        "{method} {path} HTTP/1.0\r\nHost: {}\r\n{login}Content-Type: application/json\r\n\
          Content-Length: {}\r\nConnection: close\r\n\r\n{body}",
         ports::address(port),
         body.len()

@@ -12,6 +12,12 @@ pub const SCOPE: &str = "garden";
 pub const SUPERUSER: &str = "postgres";
 /// Password of [`SUPERUSER`].
 pub const SUPERUSER_PASSWORD: &str = "superuser-secret";
+/// The user of the REST API.
+pub const REST_USER: &str = "operator";
+/// Password of [`REST_USER`].
+pub const REST_PASSWORD: &str = "rest-secret";
+/// The header with those two.
+pub const REST_LOGIN: &str = "Authorization: Basic b3BlcmF0b3I6cmVzdC1zZWNyZXQ=\r\n";
 
 /// The settings that differ between clusters.
 #[derive(Clone, Debug)]
@@ -32,6 +38,8 @@ pub struct Settings {
     pub nodes: BTreeMap<u16, Value>,
     /// Uses the section `etcd`, with which Patroni keeps the cluster in etcd's v2 store.
     pub old_store: bool,
+    /// The REST API has a password, without which `doctor` fails.
+    pub rest_password: bool,
 }
 
 impl Default for Settings {
@@ -46,6 +54,7 @@ impl Default for Settings {
             local: Value::Null,
             nodes: BTreeMap::new(),
             old_store: false,
+            rest_password: true,
         }
     }
 }
@@ -78,6 +87,10 @@ pub fn node_yaml(
     });
     let section = if settings.old_store { "etcd" } else { "etcd3" };
     node[section] = json!({ "hosts": hosts.collect::<Vec<_>>() });
+    if settings.rest_password {
+        node["restapi"]["authentication"] =
+            json!({"username": REST_USER, "password": REST_PASSWORD});
+    }
     overlay(&mut node, &settings.local);
     overlay(
         &mut node,

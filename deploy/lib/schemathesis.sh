@@ -58,7 +58,7 @@ report=$TMPDIR/report.log
 say "schemathesis against $url"
 status=0
 "$program" --config-file "$project/deploy/lib/schemathesis.toml" run "$url/openapi.json" \
-    --url "$url" --phases examples,coverage,fuzzing --max-examples "$examples" --workers 4 \
+    --url "$url" --auth operator:rest-secret --phases examples,coverage,fuzzing --max-examples "$examples" --workers 4 \
     --request-timeout 60 --suppress-health-check all --no-color >"$report" 2>&1 || status=$?
 [ "$status" -eq 0 ] || tail -n 200 "$report"
 line=$(grep -E '^ *[0-9]+ generated' "$report" || true)

@@ -4,6 +4,7 @@
 //! its systemd unit. Nothing is changed.
 
 mod archive;
+mod doors;
 mod files;
 mod hazards;
 pub(crate) mod profile;
@@ -12,8 +13,7 @@ mod rewind;
 use crate::postgres::PgContext;
 use crate::postgres::jobs::would_start::libraries;
 use garden_client::disk;
-use garden_config::secret::Secret;
-use garden_config::{AgentConfig, Loader};
+use garden_config::Loader;
 use garden_report::rest::preflight::Problem;
 use garden_report::rest::preflight::Topic;
 use std::time::Duration;
@@ -24,7 +24,7 @@ const LIMIT: Duration = Duration::from_secs(5);
 /// Runs all checks.
 pub async fn problems(ctx: &PgContext) -> Vec<Problem> {
     let on_disk = ctx.clone();
-    let (archive, hazards, files, rewind, libraries) = tokio::join!(
+    let (archive, hazards, files, rewind, libraries, trust) = tokio::join!(
         tokio::time::timeout(LIMIT, archive::problem(ctx)),
         async {
             tokio::time::timeout(LIMIT, hazards::problems(ctx))
@@ -33,7 +33,8 @@ pub async fn problems(ctx: &PgContext) -> Vec<Problem> {
         },
         disk::on_disk(move || files::problems(&on_disk)),
         rewind::problems(ctx),
-        tokio::time::timeout(LIMIT, missing_libraries(ctx))
+        tokio::time::timeout(LIMIT, missing_libraries(ctx)),
+        tokio::time::timeout(LIMIT, doors::unnamed_trust(ctx))
     );
     let unchecked = |why: &str| vec![Problem::new(Topic::Unchecked, why)];
     let mut found = files
@@ -54,7 +55,10 @@ pub async fn problems(ctx: &PgContext) -> Vec<Problem> {
     found.extend(rewind);
     found.extend(previous_configuration(ctx).await);
     found.extend(libraries.ok().flatten());
-    found.extend(example_passwords(&ctx.config()));
+    found.extend(doors::of_configuration(&ctx.config()));
+    found.extend(trust.ok().flatten().unwrap_or_else(|| {
+        unchecked("pg_hba.conf was not checked, because PostgreSQL or the disk does not respond")
+    }));
     found
 }
 
@@ -86,42 +90,6 @@ async fn missing_libraries(ctx: &PgContext) -> Option<Problem> {
         missing.join(", ")
     );
     (!missing.is_empty()).then(|| Problem::new(Topic::Library, text))
-}
-
-/// Finds passwords left at the example value of the package and the manual: `CHANGE-ME`, with or without a number.
-fn example_passwords(config: &AgentConfig) -> Option<Problem> {
-    fn of(login: Option<&(String, Secret)>) -> Option<&Secret> {
-        login.map(|(_, password)| password)
-    }
-    let pg = &config.postgresql;
-    let rewind = pg.rewind.as_ref().and_then(|user| user.password.as_ref());
-    let passwords = [
-        (
-            "restapi.authentication",
-            of(config.restapi.authentication.as_ref()),
-        ),
-        ("etcd3", config.etcd.password.as_ref()),
-        (
-            "postgresql.authentication.superuser",
-            pg.superuser.password.as_ref(),
-        ),
-        (
-            "postgresql.authentication.replication",
-            pg.replication.password.as_ref(),
-        ),
-        ("postgresql.authentication.rewind", rewind),
-    ];
-    let is_example = |password: &Secret| password.reveal().to_uppercase().starts_with("CHANGE-ME");
-    let keys: Vec<&str> = passwords
-        .into_iter()
-        .filter_map(|(key, password)| password.is_some_and(is_example).then_some(key))
-        .collect();
-    let text = format!(
-        "the password of {} is still CHANGE-ME from the example, which everybody knows. Set a new one (for PostgreSQL \
-         with ALTER ROLE, for etcd with `etcdctl user passwd`), write it into each member's file, and reload the agents",
-        keys.join(", ")
-    );
-    (!keys.is_empty()).then(|| Problem::new(Topic::Password, text))
 }
 
 /// Reads the configuration as the next start of the agent would.

@@ -9,6 +9,7 @@ mod configuration;
 mod crash_restart;
 mod disks;
 mod doctor;
+mod doors;
 mod emergencies;
 mod etcd_outage;
 mod failover;

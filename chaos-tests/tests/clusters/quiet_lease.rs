@@ -104,7 +104,9 @@ async fn wait_for_challenger(cluster: &Cluster) -> Result<()> {
 #[test]
 fn a_member_that_rejects_the_leaders_requests_is_reported_before_etcd_fails() {
     cluster_test("refused_leader", async {
-        let cluster = Builder::from_environment()?.quick().start().await?;
+        let builder = Builder::from_environment()?.quick();
+        let builder = builder.configure(|settings| settings.rest_password = false);
+        let cluster = builder.start().await?;
         let before = cluster.settle(BOOTSTRAP_LIMIT).await?;
         let leader = cluster.member(before.leader)?;
         let standby = cluster.member(*before.replicas.last().context("a standby")?)?;

@@ -169,7 +169,7 @@ pub fn shared_credentials(patient: &Patient<'_>, notes: &mut Notes) {
                 "passwords",
                 format!(
                     "{section}.{key} in the dynamic configuration has no effect, because credentials are read from each \
-                     member's file only, and GET /config shows it to everybody. Remove it with `gardenctl edit-config`, \
+                     member's file only, and etcd shows it in plain text. Remove it with `gardenctl edit-config`, \
                      and change any password that it contains"
                 ),
             );

@@ -20,6 +20,8 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
     for (text, (topic, members)) in found {
         let (check, level) = match topic {
             Topic::Password => ("passwords", patient.exposure()),
+            Topic::RestAccess => ("access to the REST API", patient.exposure()),
+            Topic::Trust => ("access to PostgreSQL", patient.exposure()),
             Topic::Unchecked => (CHECK, Concern::Unchecked),
             // The check of the local configuration has shown it.
             Topic::Setting

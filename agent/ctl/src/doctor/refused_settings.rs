@@ -36,7 +36,7 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) -> Vec<String> {
         );
         notes.add(CHECK, level, text);
     }
-    let Some(document) = patient.cluster.view.config.document() else {
+    let Some(document) = patient.cluster.complete_config() else {
         return Vec::new();
     };
     if let Some(excess) = limits::excess(document).filter(|_| oversized(document).is_empty()) {

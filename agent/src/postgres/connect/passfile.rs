@@ -49,9 +49,10 @@ pub async fn local_conninfo(ctx: &PgContext) -> Result<String, ConnectError> {
     // Without a password, the script gets the way that admits the agent.
     let socket = match pg.superuser.password {
         Some(_) => None,
-        None => {
-            (super::log_in_locally(ctx, None, "Patroni", super::SessionKind::Superuser).await.ok()).and_then(|(_, socket)| socket)
-        }
+        None => (super::log_in_locally(ctx, None, "Patroni", super::SessionKind::Superuser)
+            .await
+            .ok())
+        .and_then(|(_, socket)| socket),
     };
     let (host, port) = match socket.into_iter().chain(found).next() {
         Some(Address::Socket(dir, port)) => (dir.to_string_lossy().into_owned(), port),

@@ -181,12 +181,14 @@ fn the_configuration_of_the_install_page_starts_a_cluster() {
                 "/etcd3/hosts",
                 "/restapi/listen",
                 "/restapi/connect_address",
+                "/restapi/authentication",
                 "/postgresql/listen",
                 "/postgresql/connect_address",
                 "/postgresql/data_dir",
                 "/postgresql/bin_dir",
                 "/postgresql/pgpass",
                 "/postgresql/authentication/superuser/password",
+                "/postgresql/authentication/replication/password",
                 "/postgresql/parameters/unix_socket_directories",
             ] {
                 let wanted = own.pointer(place).context(place)?;

@@ -24,6 +24,10 @@ pub enum Topic {
     Socket,
     /// A password that was copied from an example configuration.
     Password,
+    /// The REST API needs neither a password nor a client certificate.
+    RestAccess,
+    /// A `trust` rule in `pg_hba.conf` that no configuration names.
+    Trust,
     /// A setting that has no effect, or defeats a guarantee.
     Setting,
     /// A check that could not be made.

@@ -1,0 +1,89 @@
+//! Who could control this member without proving who they are. Nothing here is corrected automatically, because that
+//! could lock clients out.
+
+use super::profile::session;
+use crate::postgres::PgContext;
+use garden_client::disk;
+use garden_config::{AgentConfig, placeholders};
+use garden_report::rest::preflight::{Problem, Topic};
+use std::path::Path;
+
+/// The file, line and type of each `trust` rule. PostgreSQL 16 has added `file_name`.
+const TRUST: &str = "SELECT coalesce(to_jsonb(r)->>'file_name', current_setting('hba_file')), line_number, type \
+    FROM pg_hba_file_rules r WHERE auth_method = 'trust' ORDER BY 1, 2";
+
+/// The problems that the configuration shows.
+pub(super) fn of_configuration(config: &AgentConfig) -> Vec<Problem> {
+    let passwords = placeholders::passwords(config).map(|found| {
+        let text = format!(
+            "{found}. Set a new one (for PostgreSQL with ALTER ROLE, for etcd with `etcdctl user passwd`), write it into \
+             each member's file, and reload the agents"
+        );
+        Problem::new(Topic::Password, text)
+    });
+    let rest = (!config.restapi.identifies_callers()).then(|| {
+        let text = "the REST API needs neither a secret password nor a client certificate, so every user of an admitted \
+                    host can run commands on the members. Set the same restapi.authentication on all members, or \
+                    restapi.verify_client, and reload the agents";
+        Problem::new(Topic::RestAccess, text)
+    });
+    passwords.into_iter().chain(rest).collect()
+}
+
+/// The `trust` rules that no configuration names, such as those of `initdb`. `None` if they cannot be read.
+pub(super) async fn unnamed_trust(ctx: &PgContext) -> Option<Vec<Problem>> {
+    let (client, config) = (session(ctx, None).await?, ctx.config());
+    let mut rules: Vec<(String, i32, String)> = Vec::new();
+    for row in client.query(TRUST, &[]).await.ok()? {
+        rules.push((
+            row.try_get(0).ok()?,
+            row.try_get(1).ok()?,
+            row.try_get(2).ok()?,
+        ));
+    }
+    let find = move || {
+        let mut places = Vec::new();
+        for (file, number, kind) in rules {
+            let text = disk::read_small(Path::new(&file)).ok()??;
+            let text = String::from_utf8_lossy(&text);
+            let line = text.lines().nth(usize::try_from(number - 1).ok()?)?;
+            if !is_named(&config, line, &kind) {
+                places.push((file, number));
+            }
+        }
+        Some(places)
+    };
+    let places = disk::on_disk(find).await??;
+    let problem = |same_file: &[(String, i32)]| {
+        let (file, _) = same_file.first()?;
+        let lines = Vec::from_iter(same_file.iter().map(|(_, number)| number.to_string()));
+        let text = format!(
+            "{file} lets clients in without a password (trust in line {}), and no configuration names those rules. \
+             Change them to peer or scram-sha-256 and reload PostgreSQL, or list all rules that you want in \
+             postgresql.pg_hba",
+            lines.join(", ")
+        );
+        Some(Problem::new(Topic::Trust, text))
+    };
+    let files = places.chunk_by(|one, next| one.0 == next.0);
+    Some(files.filter_map(problem).collect())
+}
+
+/// Whether the owner has asked for this line: in a list of rules, or with an option of `initdb`.
+fn is_named(config: &AgentConfig, line: &str, kind: &str) -> bool {
+    let words = |line: &str| {
+        let rule = line.split('#').next().unwrap_or_default();
+        Vec::from_iter(rule.split_whitespace().map(str::to_owned))
+    };
+    let (pg, bootstrap) = (&config.postgresql, config.bootstrap.as_ref());
+    let lists = (pg.pg_hba.iter().chain(pg.pg_hba_by_role.values()))
+        .chain(bootstrap.map(|section| &section.pg_hba));
+    let mut named = lists.flatten().flat_map(|item| item.lines());
+    let own = match kind {
+        "local" => "--auth-local=trust",
+        _ => "--auth-host=trust",
+    };
+    let mut options = bootstrap.iter().flat_map(|section| &section.initdb);
+    named.any(|rule| words(rule) == words(line))
+        || options.any(|option| option == own || option == "--auth=trust")
+}
