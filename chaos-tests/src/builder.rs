@@ -75,6 +75,14 @@ impl Builder {
         })
     }
 
+    /// Leaves `bootstrap.dcs` empty, so that the cluster runs on the defaults of garden-agent.
+    pub fn defaults(self) -> Self {
+        self.configure(|settings| {
+            settings.bare = true;
+            settings.synchronous_mode = "quorum".into();
+        })
+    }
+
     /// Number of members.
     pub fn members(mut self, members: u16) -> Self {
         self.members = members;

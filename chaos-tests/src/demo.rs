@@ -145,7 +145,7 @@ impl Demo {
         let bouncer = PgBouncer::start(cluster, 0).await?;
         pgbouncer::register(cluster, &[&bouncer]).await?;
         let clients = Pgbench::new(cluster, bouncer.port).await?;
-        let change = json!({"postgresql": {"parameters": {"max_connections": 60}}});
+        let change = json!({"postgresql": {"parameters": {"max_connections": 120}}});
         cluster.patch(change).await?;
         let from = Instant::now();
         let roll = clients.during(cluster.ctl_ok(&["roll", "--force", "--drain", "1"]));

@@ -30,6 +30,8 @@ pub struct Settings {
     pub retry_timeout: u64,
     /// `bootstrap.dcs.synchronous_mode`: `true`, `false` or `"quorum"`.
     pub synchronous_mode: Value,
+    /// Whether `bootstrap.dcs` has only what `dynamic` adds. The fields above then say what to expect.
+    pub bare: bool,
     /// Changes to `bootstrap.dcs`.
     pub dynamic: Value,
     /// Changes to the files of all members.
@@ -43,13 +45,14 @@ pub struct Settings {
 }
 
 impl Default for Settings {
-    /// Patroni's defaults with synchronous replication, so that no acknowledged row can be lost.
+    /// Patroni's defaults with synchronous replication, so that no acknowledged row can be lost. It is not strict.
     fn default() -> Self {
         Self {
             ttl: 30,
             loop_wait: 10,
             retry_timeout: 10,
             synchronous_mode: Value::Bool(true),
+            bare: false,
             dynamic: Value::Null,
             local: Value::Null,
             nodes: BTreeMap::new(),
@@ -106,12 +109,16 @@ fn dynamic(settings: &Settings) -> Value {
         "retry_timeout": settings.retry_timeout,
         "maximum_lag_on_failover": 1_048_576,
         "synchronous_mode": settings.synchronous_mode,
+        "synchronous_mode_strict": false,
         "postgresql": {
             "use_pg_rewind": true,
             "use_slots": true,
             "parameters": { "max_connections": 50, "wal_keep_size": "128MB", "hot_standby": "on" },
         },
     });
+    if settings.bare {
+        dcs = json!({});
+    }
     overlay(&mut dcs, &settings.dynamic);
     dcs
 }

@@ -21,9 +21,7 @@ ctl:
 
 bootstrap:                          # read once, when the cluster is created; later: gardenctl edit-config
   dcs:
-    synchronous_mode: quorum
     postgresql:
-      use_pg_rewind: true
       parameters:
         max_connections: 200
       pg_hba:

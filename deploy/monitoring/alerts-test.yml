@@ -230,6 +230,24 @@ tests:
     eval_time: 11m
     exp_samples: []
 
+- name: a single member misses no standby
+  interval: 15s
+  input_series:
+  - {series: 'patroni_primary{scope="demo",name="a"}', values: 1x40}
+  - {series: 'patroni_postgres_running{scope="demo",name="a"}', values: 1x40}
+  - {series: 'patroni_sync_standby{scope="demo",name="a"}', values: 0x40}
+  - {series: 'patroni_quorum_standby{scope="demo",name="a"}', values: 0x40}
+  - {series: 'garden_agent_synchronous_mode{scope="demo",name="a"}', values: 1x40}
+  - {series: 'garden_agent_single_member{scope="demo",name="a"}', values: 1x20 0x19}
+  promql_expr_test:
+  - expr: count by (alertname) (ALERTS{alertstate="firing",alertname="NoSynchronousStandby"})
+    eval_time: 5m
+    exp_samples: []
+  - expr: count by (alertname) (ALERTS{alertstate="firing",alertname="NoSynchronousStandby"})
+    eval_time: 9m
+    exp_samples:
+    - {labels: '{alertname="NoSynchronousStandby"}', value: 1}
+
 - name: a standby leader receives nothing
   interval: 15s
   input_series:

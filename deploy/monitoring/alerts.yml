@@ -105,6 +105,7 @@ groups:
       and on (scope) (garden_agent_synchronous_mode == 1 and patroni_primary == 1 and patroni_postgres_running == 1)
       unless on (scope) patroni_cluster_unlocked + patroni_replica + patroni_postgres_streaming == 3
       unless on (scope) patroni_cluster_unlocked + patroni_primary == 2
+      unless on (scope) garden_agent_single_member == 1
     for: 2m
     labels: {severity: warning}
     annotations:

@@ -27,9 +27,7 @@ restapi:
 
 bootstrap:                          # read once, when the cluster is created; later: gardenctl edit-config
   dcs:
-    synchronous_mode: quorum        # no acknowledged commit is lost; false: asynchronous replication
     postgresql:
-      use_pg_rewind: true
       parameters:
         max_connections: 200
 #tls         ssl: "on"

@@ -360,6 +360,8 @@ pub struct PostgresConfig {
     pub custom_conf: Option<PathBuf>,
     /// `use_pg_rewind`.
     pub use_pg_rewind: bool,
+    /// The settings above that the defaults of commits and rewinds must respect.
+    pub choices: proto::config::OwnChoices,
     /// Extra options of `pg_rewind`, checked.
     pub rewind_options: Vec<String>,
     /// `remove_data_directory_on_rewind_failure`.

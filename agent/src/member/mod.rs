@@ -282,6 +282,7 @@ impl Member {
         self.apply_abstention(began);
         self.look(began);
         self.note_remembered();
+        self.defaults_may_have_changed();
         self.standby_slots_may_have_changed();
         self.observation.dcs.old_store = self.old_store.latest(self.observation.dcs.view.as_ref());
         self.observation.dcs.addresses = self.addresses.latest(self.observation.dcs.view.as_ref());
@@ -392,7 +393,7 @@ fn label(task: Task) -> &'static str {
         Task::History => "/history",
         Task::Initialize => "/initialize",
         Task::Config => "/config",
-        Task::Failsafe => "/failsafe",
+        Task::Failsafe => "/failsafe or /joined",
         Task::Challenge => "liveness challenge to the leader in /record",
         Task::CutOff => "cut-off from the old leader",
         Task::Configure => "PostgreSQL configuration",

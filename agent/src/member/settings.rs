@@ -5,6 +5,7 @@ use crate::postgres::observe::waits;
 use garden_config::accepted::{accepted, changed_keys};
 use garden_config::{AgentConfig, ConfigError, LocalConfig, WatchdogMode, dynamic};
 use proto::config::{ClusterConfig, Settings};
+use proto::core::judge::defaults;
 use proto::core::seen::{Finished, Job, JobEnd};
 use proto::ids::MemberName;
 use proto::version::PATRONI_VERSION;
@@ -46,6 +47,7 @@ pub(super) fn meaning(
         api_url: format!("{scheme}://{}/patroni", config.restapi.connect_address),
         proxy_url: postgresql.proxy_address.as_deref().map(url),
         tags: config.tags.clone(),
+        own: postgresql.choices.clone(),
         site: config.site.clone(),
         dynamic: dynamic.clone(),
         can_bootstrap: config.bootstrap.is_some(),
@@ -149,6 +151,22 @@ impl Member {
         }
     }
 
+    /// Applies the defaults of synchronous commits, which depend on the members.
+    pub(super) fn defaults_may_have_changed(&mut self) {
+        let Some(cluster) = defaults::changed(&self.observation, &self.settings) else {
+            return;
+        };
+        if cluster.synchronous_mode_strict != self.settings.cluster.synchronous_mode_strict {
+            let state = match cluster.synchronous_mode_strict {
+                true => "on, because three members that may be synchronous have joined",
+                false => "off now",
+            };
+            tracing::info!("synchronous_mode_strict is not set, and its default is {state}");
+        }
+        self.cluster.send_replace(Arc::new(cluster.clone()));
+        Arc::make_mut(&mut self.settings).cluster = cluster;
+    }
+
     /// Stores `/config` in the data directory after a standby was started. A clone may contain no
     /// stored configuration, or that of another cluster, and an agent that finds none uses
     /// `bootstrap.dcs`.
@@ -208,9 +226,13 @@ impl Member {
     pub(super) fn apply(&mut self, meaning: Meaning, reload: bool) {
         let Meaning {
             mut config,
-            settings,
+            mut settings,
             notes,
         } = meaning;
+        // The drivers must not see a missing key as off, even for a moment.
+        if let Some(cluster) = defaults::changed(&self.observation, &settings) {
+            settings.cluster = cluster;
+        }
         self.add_standby_slots(&mut config, &settings.cluster);
         for note in notes {
             if self.noted.insert(note.clone()) {

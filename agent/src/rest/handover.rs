@@ -9,6 +9,7 @@ use axum::extract::State;
 use garden_report::rest::requests::Reply;
 use garden_report::rest::{HandoverKind, HandoverRequest, Published};
 use proto::config::ClusterConfig;
+use proto::core::judge::defaults;
 use proto::dcs::txn::TxnOutcome;
 use proto::dcs::{ClusterView, Compare, Key, Op, Txn};
 use proto::ids::{MemberName, Revision};
@@ -52,7 +53,7 @@ async fn request(
         return Answer::nothing();
     };
     let view = ClusterView::read(&snapshot);
-    let in_etcd = view.config.document().map(ClusterConfig::parse);
+    let in_etcd = defaults::of_view(&view);
     let config = in_etcd.as_ref().unwrap_or(&published.settings.cluster);
     let request = match HandoverRequest::parse(kind, body, config.pause, clock::wall()) {
         Ok(request) => request,

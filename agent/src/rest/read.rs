@@ -15,7 +15,7 @@ use garden_report::rest::health::{alive, passes_soon, ready, verdict};
 use garden_report::rest::json::to_text;
 use garden_report::rest::records as records_of;
 use garden_report::rest::{Published, Query, cluster_document, peer, status_document};
-use proto::config::ClusterConfig;
+use proto::core::judge::defaults;
 use proto::dcs::{ConfigRecord, Key};
 use proto::time::MonoTime;
 use serde_json::json;
@@ -113,7 +113,7 @@ pub(super) async fn cluster(Now(published): Now) -> Answer {
     let Some(view) = published.view.as_deref() else {
         return Answer::page(503);
     };
-    let in_etcd = view.config.document().map(ClusterConfig::parse);
+    let in_etcd = defaults::of_view(view);
     let config = in_etcd.as_ref().unwrap_or(&published.settings.cluster);
     Answer::json(
         200,

@@ -68,7 +68,10 @@ fn run(cli: &Cli) -> Result<bool> {
         binaries = binaries.with_postgres(postgres).context("--postgres")?;
     }
     let ports = cli.ports.map_or(Ports::DEMO, Ports::block);
-    let builder = Builder::new(binaries).ports(ports).prefix(PREFIX);
+    let builder = Builder::new(binaries)
+        .defaults()
+        .ports(ports)
+        .prefix(PREFIX);
     let outcome = runtime.block_on(demo::run(builder))?;
     if outcome.clean {
         println!("No acknowledged row is missing.");

@@ -7,6 +7,7 @@ mod bootstrap;
 mod calm;
 mod configuration;
 mod crash_restart;
+mod defaults;
 mod disks;
 mod doctor;
 mod doors;

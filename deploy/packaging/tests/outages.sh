@@ -100,6 +100,8 @@ back_to_three() {
     server=$(postmaster node1)
     wait_for 60 "the lost members have left the list" on node1 sh -c "! gardenctl list | grep -E '^[|] node[23]'"
     typed node1 "$(block $left '4. Prepare')"
+    # Strict mode has ended with the lost members.
+    writes_work
     start_hosts node4 node5
     for node in node4 node5; do
         typed $node "$(block $install '1. Install')"
@@ -124,7 +126,6 @@ back_to_three() {
 story_leader_left() {
     say "only the leader is left"
     only_node1_is_left node1
-    writes_work
     back_to_three
     none_lost
 }
@@ -136,7 +137,6 @@ story_standby_left() {
     before=$(acknowledged)
     wait_for 60 "explain names the failover" on node1 sh -c "gardenctl explain | grep 'gardenctl failover garden --candidate node1'"
     typed node1 "$(block $left '3. Restore')"
-    writes_work
     back_to_three
     # The forced failover may lose the rows before it.
     none_lost $((before + 1))

@@ -278,7 +278,7 @@ impl World {
     /// The checks use this configuration from now on.
     pub fn config_is(&mut self, doc: serde_json::Map<String, Value>) {
         let was_paused = self.config.pause;
-        self.config = proto::config::ClusterConfig::parse(&doc);
+        self.config = crate::defaults::expected(&doc, self.config.synchronous_mode_strict);
         self.doc = doc;
         if was_paused && !self.config.pause {
             self.pause_ended();

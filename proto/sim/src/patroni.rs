@@ -11,6 +11,7 @@ use proto::ids::Epoch;
 pub fn decide(o: &Observation, m: &Memory, s: &Settings) -> (Decision, Memory) {
     let (mut o, mut s) = (o.clone(), s.clone());
     s.cluster.native.record_lease = false;
+    s.cluster.unset = Default::default();
     s.cluster.failsafe_mode.get_or_insert(false);
     (o.postgres.wal_epoch, o.postgres.led) = (Epoch(0), None);
     if let Some(view) = o.dcs.view.as_mut() {
@@ -28,6 +29,7 @@ pub fn decide(o: &Observation, m: &Memory, s: &Settings) -> (Decision, Memory) {
     let actions = &mut decision.actions;
     actions.retain(|action| keeps_a_list || action.task() != Some(Task::Failsafe));
     actions.retain(|action| !matches!(action, Action::NoteLed(_) | Action::NoteWalEpoch(_)));
+    actions.retain(|action| !lists_joined(action));
     actions.iter_mut().for_each(|action| announce(action, None));
     (decision, memory)
 }
@@ -38,6 +40,7 @@ pub fn decide_as_first_version(o: &Observation, m: &Memory, s: &Settings) -> (De
     let (mut o, mut s) = (o.clone(), s.clone());
     let ours = proto::core::judge::protocol::capabilities();
     s.cluster.native.quiet_lease = false;
+    s.cluster.unset = Default::default();
     s.cluster.failsafe_mode.get_or_insert(false);
     o.heartbeats.clear();
     if let Some(view) = o.dcs.view.as_mut() {
@@ -56,8 +59,10 @@ pub fn decide_as_first_version(o: &Observation, m: &Memory, s: &Settings) -> (De
         }
     }
     let (mut decision, memory) = proto::core::decide(&o, m, &s);
+    decision.actions.retain(|action| !lists_joined(action));
     let theirs = Capabilities {
         challenge: false,
+        defaults: false,
         ..ours
     };
     decision
@@ -65,6 +70,10 @@ pub fn decide_as_first_version(o: &Observation, m: &Memory, s: &Settings) -> (De
         .iter_mut()
         .for_each(|action| announce(action, Some(theirs)));
     (decision, memory)
+}
+
+fn lists_joined(action: &Action) -> bool {
+    matches!(action, Action::Write { txn, .. } if txn.then.iter().any(|op| matches!(op, Op::Put { key: Key::Joined, .. })))
 }
 
 fn announce(action: &mut Action, capabilities: Option<Capabilities>) {

@@ -4,6 +4,7 @@
 //! Parsing always gives a valid configuration. An invalid value is replaced by its default, and inconsistent timeouts
 //! are adjusted (see [`Timing`]).
 
+mod choices;
 pub mod garden;
 mod poolers;
 mod slots;
@@ -12,6 +13,7 @@ mod tags;
 mod takeover;
 mod timing;
 
+pub use choices::{Choice, Choices, MODE_KEY, OwnChoices, STRICT_KEY, Unset, is_missing};
 pub use garden::{GardenConfig, NativeConfig};
 pub use poolers::{Pooler, host_and_port};
 pub use slots::{PermanentSlot, SlotMatcher};
@@ -65,6 +67,10 @@ pub struct ClusterConfig {
     pub synchronous_mode: SyncMode,
     /// Block commits while no synchronous standby is available.
     pub synchronous_mode_strict: bool,
+    /// Which of these two keys are missing. Their values above are then off, until
+    /// [`in_force`](crate::core::judge::defaults::in_force) has applied the defaults.
+    #[serde(default)]
+    pub unset: Unset,
     /// Wanted number of synchronous standbys.
     pub synchronous_node_count: u32,
     /// Whether the primary continues during an etcd outage if every member responds. `None` if not set; see
@@ -179,6 +185,7 @@ impl ClusterConfig {
                 None => read.synchronous_mode(),
             },
             synchronous_mode_strict: strict,
+            unset: Unset::parse(doc),
             synchronous_node_count: u32::try_from(count.max(i64::from(strict))).unwrap_or(1),
             failsafe_mode: read.choice("failsafe_mode"),
             check_timeline: read.flag("check_timeline"),
@@ -221,6 +228,9 @@ pub struct Settings {
     pub proxy_url: Option<String>,
     /// Our tags.
     pub tags: Tags,
+    /// What else our configuration says about commits and rewinds.
+    #[serde(default)]
+    pub own: OwnChoices,
     /// The member's location, such as a data centre, if it is configured.
     #[serde(default)]
     pub site: Option<String>,

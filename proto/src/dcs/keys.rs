@@ -36,6 +36,8 @@ pub enum Key {
     Fence(MemberName),
     /// Not in Patroni: the poolers that are paused for a planned change of the primary.
     Hold,
+    /// Not in Patroni: the members that have joined, for the defaults of synchronous commits.
+    Joined,
     /// Not in Patroni: the stage of `gardenctl upgrade` or `gardenctl restore`. No rule reads it.
     Procedure,
     /// Not in Patroni: the request with which those commands may check the members. No rule reads it.
@@ -58,6 +60,7 @@ impl fmt::Display for Key {
             Self::Failsafe => f.write_str("failsafe"),
             Self::Record => f.write_str("record"),
             Self::Hold => f.write_str("hold"),
+            Self::Joined => f.write_str("joined"),
             Self::Procedure => f.write_str("procedure"),
             Self::Rehearsal => f.write_str("rehearsal"),
             Self::Fence(name) => write!(f, "fence/{name}"),
@@ -88,6 +91,7 @@ impl Key {
             "failsafe" => Self::Failsafe,
             "record" => Self::Record,
             "hold" => Self::Hold,
+            "joined" => Self::Joined,
             "procedure" => Self::Procedure,
             "rehearsal" => Self::Rehearsal,
             _ => return None,
@@ -163,6 +167,7 @@ mod tests {
             Key::Failsafe,
             Key::Record,
             Key::Hold,
+            Key::Joined,
             Key::Procedure,
             Key::Rehearsal,
             Key::Fence("a".into()),

@@ -150,6 +150,9 @@ pub struct ClusterView {
     pub sync: SyncRecord,
     /// `/failsafe`.
     pub failsafe: Option<FailsafeRecord>,
+    /// `/joined`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub joined: Option<JoinedRecord>,
     /// `/record`: the leader lock if every member runs garden-agent.
     pub record: Option<RecordEntry>,
     /// The leader lock `/record` cannot be parsed. No member may lead until an operator has
@@ -245,6 +248,7 @@ impl ClusterView {
                     return Err(problem);
                 }
             },
+            Key::Joined => self.joined = Some(JoinedRecord::parse(value, entry.modified)?),
             Key::Procedure | Key::Rehearsal => {}
             Key::Hold => self.hold = Some(HoldEntry::parse(value, entry.modified)?),
             Key::Fence(name) => {

@@ -65,6 +65,7 @@ pub fn settings(me: &str, dynamic: Value, tags: Value) -> Settings {
         site: None,
         cluster: ClusterConfig::parse(&dynamic),
         dynamic,
+        own: Default::default(),
         can_bootstrap: true,
         can_clone_without_leader: false,
         use_pg_rewind: true,

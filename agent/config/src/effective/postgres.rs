@@ -8,6 +8,7 @@ use crate::keys::{ACCOUNT, LOCAL_ONLY};
 use crate::types::{ConfRole, Credentials, PostgresConfig};
 use crate::value::{HostPort, parse_real, split_host_port, truthy};
 use proto::config::SECONDS_MAX;
+use proto::config::{Choice, OwnChoices, is_missing};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -33,12 +34,7 @@ pub(super) fn build(
     let merged = merge(local, dynamic)?;
     let section = &merged;
     let listen = listen(section)?;
-    let listen_hosts: Vec<String> = listen
-        .host
-        .split(',')
-        .map(|h| h.trim().to_owned())
-        .filter(|h| !h.is_empty())
-        .collect();
+    let listen_hosts = hosts(&listen);
     let data_dir = section
         .path("data_dir")?
         .ok_or_else(|| section.missing("data_dir", "PGDATA's path"))?;
@@ -47,7 +43,7 @@ pub(super) fn build(
     let authentication = Authentication::read(section)?;
     let methods = methods::replica_methods(section);
     let rules = |key: &str| section.readable_lines(key).filter(|all| !all.is_empty());
-    Ok(PostgresConfig {
+    let built = PostgresConfig {
         connect_address: connect_address(section, &listen_hosts, listen.port)?,
         proxy_address: address(section, "proxy_address", PORT)?,
         config_dir: section
@@ -88,7 +84,29 @@ pub(super) fn build(
         port: listen.port,
         listen_hosts,
         data_dir,
-    })
+        choices: OwnChoices::default(),
+    };
+    let names_rewind =
+        authentication.legacy_rewind.is_some() || !is_missing(&section.map, "use_pg_rewind");
+    Ok(with_choices(built, names_rewind))
+}
+
+fn hosts(listen: &HostPort) -> Vec<String> {
+    let hosts = listen.host.split(',').map(|host| host.trim().to_owned());
+    hosts.filter(|host| !host.is_empty()).collect()
+}
+
+/// Adds what the configuration has decided about commits and rewinds.
+fn with_choices(mut config: PostgresConfig, names_rewind: bool) -> PostgresConfig {
+    let by_role = config.parameters_by_role.values().flatten();
+    let all = (config.parameters.iter().chain(by_role)).chain(&config.recovery_conf);
+    config.choices = OwnChoices {
+        commits: all
+            .filter_map(|(name, value)| Choice::of_parameter(name, value))
+            .collect(),
+        no_rewind: names_rewind && !config.use_pg_rewind,
+    };
+    config
 }
 
 fn text_or(section: &Section<'_>, key: &str, default: &str) -> Result<String, ConfigError> {

@@ -10,6 +10,7 @@ use garden_report::rest::MemberReport;
 use garden_report::rest::live::Heard;
 use garden_report::rest::profile::Profile;
 use proto::config::{ClusterConfig, Tags};
+use proto::core::judge::defaults;
 use proto::dcs::txn::TxnOutcome;
 use proto::dcs::{ClusterView, MemberRecord, Snapshot, Txn};
 use proto::ids::MemberName;
@@ -54,11 +55,7 @@ impl Cluster {
     /// Builds the cluster from a snapshot of its keys.
     pub fn new(scope: &str, group: Option<i64>, snapshot: Snapshot, etcd: EtcdClient) -> Self {
         let view = ClusterView::read(&snapshot);
-        let config = view
-            .config
-            .document()
-            .map(ClusterConfig::parse)
-            .unwrap_or_default();
+        let config = defaults::of_view(&view).unwrap_or_default();
         Self {
             scope: scope.to_owned(),
             group,

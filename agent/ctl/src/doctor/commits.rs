@@ -51,20 +51,12 @@ pub async fn advice(session: &Session, cluster: &Cluster) -> String {
     let facts = cluster.facts();
     match cost(session, cluster).await {
         Ok(cost) => sentence(
-            mode(cluster),
+            proto::core::judge::defaults::MODE,
             cost,
             forecast::patience(&facts),
             forecast::patience_if_synchronous(&facts),
         ),
         Err(why) => format!("What a synchronous commit would cost was not measured: {why}."),
-    }
-}
-
-/// The `synchronous_mode` that the manual recommends for this number of standbys.
-fn mode(cluster: &Cluster) -> &'static str {
-    match cluster.standbys().count() {
-        0 | 1 => "true",
-        _ => "quorum",
     }
 }
 

@@ -8,6 +8,7 @@ use crate::access::contacts::Contacts;
 use crate::access::poolers::Poolers;
 use crate::error::{CtlResult, says};
 use proto::config::ClusterConfig;
+use proto::core::judge::defaults;
 use proto::dcs::{Compare, Key, Op, Txn};
 use proto::ids::MemberName;
 use proto::wal::{Lsn, Timeline};
@@ -80,7 +81,7 @@ impl Record {
 pub fn promoted(cluster: &Cluster) -> ClusterConfig {
     let mut document = cluster.view.config.document().cloned().unwrap_or_default();
     document.remove(STANDBY);
-    ClusterConfig::parse(&document)
+    defaults::foreseen(ClusterConfig::parse(&document), &cluster.view)
 }
 
 /// Replaces keys of the dynamic configuration; null removes a key.

@@ -205,7 +205,8 @@ fn refuse_target(target: &Cluster, args: &SwitchoverSite) -> CtlResult<()> {
             "remove standby_cluster.recovery_min_apply_delay there",
         );
     }
-    let is_strict = promoted(target).is_synchronous() && config.synchronous_mode_strict;
+    let then = promoted(target);
+    let is_strict = then.is_synchronous() && then.synchronous_mode_strict;
     if is_strict && target.standbys().next().is_none() {
         return says(
             "the other site has synchronous_mode_strict and no standby, so it could not commit",

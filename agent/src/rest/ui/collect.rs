@@ -15,7 +15,7 @@ use garden_report::rest::MemberReport;
 use garden_report::rest::live::{self, Answer};
 use garden_report::rest::{Published, records};
 use hyper::Method;
-use proto::config::ClusterConfig;
+use proto::core::judge::defaults;
 use proto::dcs::{ClusterView, MemberRecord};
 use proto::ids::MemberName;
 use proto::lease::peer::{ClusterIdentity, Identity};
@@ -71,7 +71,7 @@ pub(super) async fn facts(shared: &Shared, published: &Published) -> Facts {
     let problems = document.map(garden_config::dynamic::problems);
     Facts {
         scope: settings.scope.clone(),
-        config: document.map_or_else(|| settings.cluster.clone(), ClusterConfig::parse),
+        config: defaults::of_view(&view).unwrap_or_else(|| settings.cluster.clone()),
         config_problems: (problems.iter().flatten().map(ToString::to_string)).collect(),
         view,
         etcd,

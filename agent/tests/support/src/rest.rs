@@ -123,6 +123,7 @@ fn settings(dynamic: Map<String, Value>) -> Settings {
         site: None,
         cluster: ClusterConfig::parse(&dynamic),
         dynamic,
+        own: Default::default(),
         can_bootstrap: true,
         can_clone_without_leader: false,
         use_pg_rewind: false,

@@ -66,8 +66,12 @@ fn in_the_demo(name: &str) {
             DemoState::find(PREFIX).is_err(),
             "a demo runs already: ./deploy/demo --stop"
         );
-        let cluster = Builder::from_environment()?.prefix(PREFIX).start().await?;
-        cluster.settle(BOOTSTRAP_LIMIT).await?;
+        let cluster = Builder::from_environment()?
+            .defaults()
+            .prefix(PREFIX)
+            .start()
+            .await?;
+        chaos_tests::procedures::whole(&cluster).await?;
         let (dir, ports) = (cluster.dir().to_path_buf(), *cluster.ports());
         let mut script = String::from("set -euo pipefail\n");
         for block in commands(name)? {

@@ -1,5 +1,6 @@
 //! Clusters beside the released Patroni: `./deploy/test --long patroni`.
 
+mod defaults;
 mod migration;
 mod mixed;
 mod other_store;

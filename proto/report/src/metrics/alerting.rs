@@ -14,6 +14,11 @@ pub(super) fn part(page: &mut Page, published: &Published) {
         published.settings.cluster.is_synchronous(),
     );
     page.flag(
+        "garden_agent_single_member",
+        "1 if the cluster is known to have no other member, so that no standby is missing.",
+        published.is_single(),
+    );
+    page.flag(
         "garden_agent_archiving_failed",
         "1 while WAL files wait because archiving fails or hangs, or a change of leader has left a gap in the archive.",
         published.archiving_failed,

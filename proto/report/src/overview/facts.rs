@@ -94,6 +94,11 @@ impl Facts {
     /// The members whose keys have expired, by name or else by the name of the slot that is kept for them.
     pub fn missing(&self) -> Vec<MemberName> {
         let mut missing = proto::core::judge::failsafe::missing(&self.view, &self.config);
+        for name in proto::core::judge::defaults::absent(&self.view) {
+            if !missing.contains(name) {
+                missing.push(name.clone());
+            }
+        }
         for slot in &self.view.status.retain_slots {
             if self
                 .view

@@ -238,12 +238,16 @@ fn too_few_standbys(facts: &Facts) -> Option<Problem> {
     let spare = usize::try_from(sync.quorum).unwrap_or(usize::MAX);
     let needed = sync.standbys.len().saturating_sub(spare).max(1);
     (sync.standbys.iter().filter(streams).count() < needed).then(|| {
-        let fact = "commits wait, because synchronous_mode_strict is on and too few synchronous standbys are streaming";
+        let whose = match config.unset.strict {
+            true => " (the default once three members have joined)",
+            false => "",
+        };
+        let fact = format!("commits wait, because synchronous_mode_strict is on{whose} and too few synchronous standbys are streaming");
         let action = format!(
             "Repair a standby, or allow commits without one: `gardenctl edit-config {} --set synchronous_mode_strict=false`",
             facts.scope
         );
-        Problem::new(fact, Some(&action)).critical_if(true)
+        Problem::new(&fact, Some(&action)).critical_if(true)
     })
 }
 

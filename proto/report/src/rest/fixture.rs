@@ -31,6 +31,7 @@ pub(crate) fn settings(dynamic: Value, tags: Value) -> Settings {
         site: None,
         cluster: ClusterConfig::parse(&dynamic),
         dynamic,
+        own: Default::default(),
         can_bootstrap: true,
         can_clone_without_leader: false,
         use_pg_rewind: false,

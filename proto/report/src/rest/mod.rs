@@ -150,9 +150,17 @@ pub struct Published {
 }
 
 impl Published {
-    /// Whether this primary acknowledges commits without a standby, although synchronous mode is on.
+    /// Whether this primary acknowledges commits without a standby, although synchronous mode is on and the cluster
+    /// has other members.
     pub fn commits_alone(&self) -> bool {
         matches!(&self.postgres.sql, Sql::Sample(sample) if sync::commits_alone(&self.settings.cluster, sample))
+            && !self.is_single()
+    }
+
+    /// Whether the cluster is known to have no other member.
+    pub fn is_single(&self) -> bool {
+        let view = self.view.as_ref().or(self.last_view.as_ref());
+        view.is_some_and(|view| judge::defaults::is_single(&self.settings.cluster, view))
     }
 
     /// The status before the first decision: nothing is known.

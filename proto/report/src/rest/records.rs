@@ -1,7 +1,9 @@
 //! The keys of a cluster as text, as they are stored in etcd. While etcd is unavailable, `gardenctl` gets a member's
 //! cached copy and parses that instead.
 
-use proto::dcs::{ClusterView, Entry, FailoverRecord, Initialize, Key, Snapshot, SyncRecord};
+use proto::dcs::{
+    ClusterView, Entry, FailoverRecord, Initialize, JoinedRecord, Key, Snapshot, SyncRecord,
+};
 use proto::ids::{LeaseId, Revision};
 use serde_json::{Map, Value};
 
@@ -38,6 +40,9 @@ pub fn texts(view: &ClusterView) -> Map<String, Value> {
     if let Some(leader) = &view.sync.leader {
         let value = SyncRecord::value(leader, &view.sync.standbys, view.sync.quorum);
         put(Key::Sync, value);
+    }
+    if let Some(joined) = &view.joined {
+        put(Key::Joined, JoinedRecord::value(&joined.members));
     }
     for (name, entry) in &view.members {
         put(Key::Member(name.clone()), entry.record.to_value());

@@ -30,7 +30,7 @@ pub struct Shape {
 }
 
 impl Shape {
-    /// A cluster with these settings. `sync` is `off`, `on` or `quorum`.
+    /// A cluster with these settings. `sync` is `off`, `on`, `quorum`, or `default` to leave the mode and strict mode out.
     pub fn of(preset: &'static Preset, nodes: usize, sync: &'static str) -> Self {
         let config = ClusterConfig::parse(&serde_json::from_str(preset.dynamic).unwrap());
         Self {
@@ -99,6 +99,14 @@ impl Shape {
     }
 
     pub fn document(&self) -> Map<String, Value> {
+        let mut doc = self.explicit_document();
+        if self.sync == "default" {
+            doc.retain(|key, _| !key.starts_with("synchronous_mode"));
+        }
+        doc
+    }
+
+    fn explicit_document(&self) -> Map<String, Value> {
         let mode = match self.sync {
             "on" => json!(true),
             "quorum" => json!("quorum"),
@@ -106,9 +114,13 @@ impl Shape {
         };
         if let Some(preset) = self.preset {
             let mut doc: Map<String, Value> = serde_json::from_str(preset.dynamic).unwrap();
+            doc.insert("synchronous_mode".into(), mode);
+            doc.insert(
+                "synchronous_mode_strict".into(),
+                json!(self.strict && self.sync != "off"),
+            );
+            doc.insert("postgresql".into(), json!({"use_pg_rewind": self.rewind}));
             if self.sync != "off" {
-                doc.insert("synchronous_mode".into(), mode);
-                doc.insert("synchronous_mode_strict".into(), json!(self.strict));
                 doc.insert("synchronous_node_count".into(), json!(self.count));
             }
             return doc;
@@ -124,7 +136,7 @@ impl Shape {
             // With `quiet_lease`, `failsafe_mode` is left unset instead of false.
             "failsafe_mode": if self.failsafe || !self.quiet { json!(self.failsafe) } else { Value::Null },
             "primary_race_backoff": self.backoff,
-            "postgresql": {"use_slots": false},
+            "postgresql": {"use_slots": false, "use_pg_rewind": self.rewind},
             "garden": {
                 "profile": Some(self.profile).filter(|name| !name.is_empty()),
                 "record_lease": self.native,

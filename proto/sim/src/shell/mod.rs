@@ -264,6 +264,7 @@ impl World {
             return;
         }
         self.look(n);
+        self.apply_defaults(n);
         let inc = self.inc(n);
         let (patroni, mutation) = (self.nodes[n].patroni, self.mutation);
         let first_version = self.nodes[n].first_version;
@@ -502,6 +503,7 @@ pub fn settings(
         site: None,
         cluster: ClusterConfig::parse(doc),
         dynamic: doc.clone(),
+        own: Default::default(),
         can_bootstrap: true,
         can_clone_without_leader: false,
         use_pg_rewind: use_rewind,

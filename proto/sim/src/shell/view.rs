@@ -170,6 +170,7 @@ impl World {
         let is_first = std::mem::replace(&mut agent.config_seen, seen).is_none();
         if let Some(document) = view.config.document().cloned() {
             self.reads_the_configuration(n);
+            self.note_written_mode(&document);
             let agent = self.agent(n);
             let was_paused = agent.s.cluster.pause;
             agent.s.cluster = ClusterConfig::parse(&document);
@@ -303,6 +304,7 @@ fn patch(agent: &mut Agent, suffix: &str, reader: &Reader) {
         }
         Key::Sync => view.sync = fresh.sync.clone(),
         Key::Procedure | Key::Rehearsal => {}
+        Key::Joined => view.joined = fresh.joined.clone(),
         Key::Hold => view.hold = fresh.hold.clone(),
         Key::Failsafe => view.failsafe = fresh.failsafe.clone(),
         Key::Record => {

@@ -201,7 +201,7 @@ impl World {
     pub fn new(seed: u64, n: usize, doc: Map<String, Value>) -> Self {
         let mut rng = fastrand::Rng::with_seed(seed);
         let nodes = (0..n).map(|_| Node::new(&mut rng)).collect();
-        let config = ClusterConfig::parse(&doc);
+        let config = crate::defaults::expected(&doc, false);
         let mut world = Self {
             now: 0,
             rng,

@@ -3,6 +3,7 @@
 mod calm;
 mod checkpointer;
 mod coincidences;
+mod defaults;
 mod fixed;
 mod foreigners;
 mod hold;

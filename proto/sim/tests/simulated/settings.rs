@@ -10,7 +10,8 @@ use sim::run::{Plan, Shape};
 fn most_schedules_set_only_ttl_and_the_kind_of_commits() {
     let is_default = |seed: &u64| {
         let shape = Plan::of_seed(*seed).shape;
-        let is_basic = |key: &String| key == "ttl" || key.starts_with("synchronous_");
+        let is_basic =
+            |key: &String| key == "ttl" || key == "postgresql" || key.starts_with("synchronous_");
         !shape.rewind && !shape.wipe && shape.document().keys().all(is_basic)
     };
     assert!((0..2_000).filter(is_default).count() >= 1_000);

@@ -181,7 +181,7 @@ pub fn missing(view: &ClusterView, config: &ClusterConfig) -> Vec<MemberName> {
     absent(view).filter(|_| stay_listed).cloned().collect()
 }
 
-/// Removes a member that is gone for good from `/failsafe`, and gives up its replication slot.
+/// Removes a member that is gone for good from `/failsafe` and `/joined`, and gives up its replication slot.
 ///
 /// # Errors
 /// The reason for the refusal, as a message for the caller.
@@ -210,14 +210,17 @@ pub fn forget(view: &ClusterView, name: &MemberName) -> Result<Txn, String> {
         status.slots.remove(&slot);
         then.push(Op::put(Key::Status, status.to_value()));
     }
+    let (joined_as_read, put_joined) = super::defaults::joined::without(view, name).unzip();
+    then.extend(put_joined);
     if then.is_empty() {
         return Err(format!("the cluster knows no member {name}"));
     }
-    let when = vec![
+    let mut when = vec![
         Compare::Value(Key::Leader, leader.name.as_str().to_owned()),
         Compare::Absent(Key::Member(name.clone())),
         list_as_read(view),
     ];
+    when.extend(joined_as_read);
     Ok(Txn::when(when, then))
 }
 

@@ -12,6 +12,7 @@ pub fn capabilities() -> Capabilities {
         record: true,
         fence: true,
         challenge: true,
+        defaults: true,
     }
 }
 

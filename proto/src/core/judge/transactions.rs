@@ -363,7 +363,7 @@ pub fn give_up_initialize(session: &Session) -> Txn {
 /// Publishes the new cluster: identifier, configuration and leader appear at one revision. Unlike Patroni, it never
 /// overwrites another member's keys. If `claimed`, `/initialize` must be on our lease; otherwise it must not exist.
 pub fn finish_bootstrap(s: &Settings, session: &Session, claimed: bool, system: SystemId) -> Txn {
-    let config = Value::Object(s.dynamic.clone()).to_string();
+    let config = Value::Object(super::defaults::first_document(s)).to_string();
     let claim = if claimed {
         our_claim(session)
     } else {

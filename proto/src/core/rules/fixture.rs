@@ -38,6 +38,7 @@ pub(crate) fn settings(me: &str, dynamic: serde_json::Value) -> Settings {
         site: None,
         cluster: ClusterConfig::parse(&dynamic),
         dynamic,
+        own: Default::default(),
         can_bootstrap: true,
         can_clone_without_leader: false,
         use_pg_rewind: true,

@@ -270,7 +270,7 @@ pub enum Task {
     Initialize,
     /// Writing `/config`.
     Config,
-    /// Writing `/failsafe`.
+    /// Writing a list of members: `/failsafe` or `/joined`.
     Failsafe,
     /// Writing `/record` to make the leader renew its lease.
     Challenge,

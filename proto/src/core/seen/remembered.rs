@@ -1,6 +1,6 @@
 //! What a member's disk remembers of the cluster, for a start without etcd and for an etcd that has lost data.
 
-use crate::dcs::{LeaseRecord, SyncRecord};
+use crate::dcs::{JoinedMembers, LeaseRecord, SyncRecord};
 use crate::ids::{Epoch, MemberName, SystemId};
 use crate::wal::{Lsn, Timeline};
 use serde::{Deserialize, Serialize};
@@ -18,6 +18,9 @@ pub struct Remembered {
     pub listed: BTreeMap<MemberName, String>,
     /// The members that have a key, and are not listed with that URL yet.
     pub joining: BTreeMap<MemberName, String>,
+    /// The members in `/joined`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub joined: JoinedMembers,
     /// The highest epoch.
     pub epoch: Epoch,
     /// The highest timeline that a leader has reserved.

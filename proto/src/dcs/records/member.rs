@@ -1,7 +1,7 @@
 //! `/members/*`: the state that each member publishes.
 
 use super::{PgState, lsn, number, object, text};
-use crate::config::parse_bool;
+use crate::config::{Choices, parse_bool};
 use crate::ids::{LeaseId, Revision};
 use crate::wal::{Lsn, Timeline};
 use serde::{Deserialize, Serialize};
@@ -32,6 +32,9 @@ pub struct Capabilities {
     /// that the leader need not rewrite that key periodically.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub challenge: bool,
+    /// Applies the defaults of synchronous commits, and publishes its choices.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub defaults: bool,
 }
 
 /// What is wrong with the machine of a member whose PostgreSQL runs.
@@ -127,6 +130,9 @@ pub struct MemberRecord {
     pub scheduled_restart: Option<Value>,
     /// The agent sees the cluster paused.
     pub pause: bool,
+    /// The member's settings that the defaults of synchronous commits respect. Patroni does not publish them.
+    #[serde(default, skip_serializing_if = "Choices::is_empty")]
+    pub choices: Choices,
     /// The supported protocol features. Patroni does not publish them.
     pub capabilities: Option<Capabilities>,
     /// A problem of the member's machine. Patroni does not publish this.
@@ -174,6 +180,8 @@ impl MemberRecord {
                 .filter(|v| v.is_object())
                 .cloned(),
             pause: flag("pause"),
+            choices: (map.get("garden_choices").map(super::joined::known_choices))
+                .unwrap_or_default(),
             capabilities: map
                 .get("garden")
                 .and_then(|v| Capabilities::deserialize(v).ok()),
@@ -237,6 +245,10 @@ impl MemberRecord {
         put("scheduled_restart", self.scheduled_restart.clone());
         put("pause", self.pause.then_some(Value::Bool(true)));
         put("garden", self.capabilities.map(|c| json!(c)));
+        put(
+            "garden_choices",
+            (!self.choices.is_empty()).then(|| json!(self.choices)),
+        );
         put("garden_trouble", self.trouble.map(|t| json!(t)));
         put(
             "garden_rewinding",

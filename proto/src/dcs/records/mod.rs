@@ -7,6 +7,7 @@
 mod cluster;
 mod history;
 mod hold;
+mod joined;
 mod lease;
 mod member;
 mod request;
@@ -16,6 +17,7 @@ use crate::wal::Lsn;
 pub use cluster::*;
 pub use history::*;
 pub use hold::*;
+pub use joined::*;
 pub use lease::*;
 pub use member::*;
 pub use request::*;

@@ -4,10 +4,13 @@ mod slots;
 
 pub use slots::slots;
 
+mod asynchronous;
+
 use super::Patient;
 use super::notes::{Concern, Notes};
 use garden_report::overview::problems;
 use proto::config::SyncMode;
+use proto::core::judge::defaults;
 use proto::ids::MemberName;
 use proto::wal::megabytes;
 
@@ -108,13 +111,15 @@ pub fn synchronous(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "synchronous commits";
     let (view, config) = (&patient.cluster.view, &patient.cluster.config);
     if config.synchronous_mode == SyncMode::Off {
-        return notes.pass(CHECK, patient.keys(),
-            "off: a failover may lose the last commits. `gardenctl doctor --commits` measures what synchronous commits would cost",
-        );
+        return notes.pass(CHECK, patient.keys(), asynchronous::describe(config, view));
     }
     let sync = &view.sync;
     if let Some(problem) = problems::commits_blocked(&patient.facts()) {
         notes.fail(CHECK, problem.text);
+    } else if sync.standbys.is_empty() && defaults::is_single(config, view) {
+        let text =
+            "the cluster has one member; commits will wait for a standby once it has a second";
+        return notes.pass(CHECK, patient.keys(), text);
     } else if sync.standbys.is_empty() && patient.cluster.leader().is_some() {
         notes.warn(
             CHECK,

@@ -91,7 +91,7 @@ pub fn adapted(text: &str, leaves: &[Leaf], place: &Place) -> String {
         line.replace("mode: required", "mode: automatic")
     });
     let lines = lines.map(|line| without_missing_libraries(&line));
-    let text = lines.collect::<Vec<_>>().join("\n") + "\n";
+    let text = with_patronis_defaults(lines.collect::<Vec<_>>().join("\n") + "\n", leaves);
     let lets_standbys_in = |(path, rule): &Leaf| {
         let own = ["127.0.0.1", "::1", "local "]
             .iter()
@@ -110,6 +110,27 @@ pub fn adapted(text: &str, leaves: &[Leaf], place: &Place) -> String {
     };
     let indent = " ".repeat(section.len() - section.trim_start_matches(' ').len());
     format!("{before}\npostgresql:\n{indent}pg_hba: {RULES}\n{section}")
+}
+
+/// Writes out two defaults of Patroni that a new cluster of garden-agent does not share.
+fn with_patronis_defaults(mut text: String, leaves: &[Leaf]) -> String {
+    for (key, section) in [
+        ("synchronous_mode", " dcs:\n"),
+        ("use_pg_rewind", "\npostgresql:\n"),
+    ] {
+        let is_set = leaves
+            .iter()
+            .any(|(path, _)| path.last().is_some_and(|last| last == key));
+        if let Some((before, rest)) = text.split_once(section).filter(|_| !is_set) {
+            let first = rest
+                .lines()
+                .find(|line| !line.trim().is_empty())
+                .unwrap_or_default();
+            let indent = " ".repeat(first.len() - first.trim_start().len());
+            text = format!("{before}{section}{indent}{key}: false\n{rest}");
+        }
+    }
+    text
 }
 
 const RULES: &str =

@@ -33,8 +33,6 @@ patroni_superuser_username: postgres
 patroni_replication_username: replicator
 
 # Read once, when the cluster is created.
-patroni_bootstrap_dcs_synchronous_mode: quorum
-patroni_bootstrap_dcs_postgresql_use_pg_rewind: true
 patroni_bootstrap_initdb: [{encoding: UTF8}, {locale: C.UTF-8}, data-checksums]
 patroni_bootstrap_pg_hba:
   - local all all peer

@@ -85,6 +85,7 @@ pub fn settings(me: u8, document: &serde_json::Value) -> Settings {
         site: None,
         cluster: ClusterConfig::parse(document),
         dynamic: document.clone(),
+        own: Default::default(),
         can_bootstrap: false,
         can_clone_without_leader: false,
         use_pg_rewind: true,

@@ -20,6 +20,7 @@ fn settings() -> Settings {
         site: None,
         cluster: ClusterConfig::default(),
         dynamic: Map::new(),
+        own: Default::default(),
         can_bootstrap: false,
         can_clone_without_leader: false,
         use_pg_rewind: true,

@@ -2,7 +2,7 @@
 
 use crate::core::decision::Action;
 use crate::core::judge::tenure::Lock;
-use crate::core::judge::{lag, protocol};
+use crate::core::judge::{defaults, lag, protocol};
 use crate::core::rules::context::Context;
 use crate::core::rules::steps::standing;
 use crate::core::seen::{DataDir, Job, SqlSample, Task};
@@ -109,6 +109,7 @@ fn member_record(cx: &Context) -> MemberRecord {
             .as_ref()
             .map(standing::scheduled_restart),
         pause: cx.paused(),
+        choices: defaults::own_choices(cx.seen, cx.settings),
         capabilities: Some(protocol::capabilities()),
         trouble: cx.memory.trouble,
         rewinding: (cx.seen.job.as_ref()).is_some_and(|j| matches!(j.job, Job::Rewind { .. })),

@@ -3,6 +3,7 @@
 //! Nothing here decides who leads. Each order compares what should be with what is, so a lost write is
 //! simply ordered again.
 
+mod defaults;
 mod member_key;
 mod own_slots;
 
@@ -105,6 +106,7 @@ fn leader_keys(cx: &mut Context) {
     restore_initialize(cx);
     restore_config(cx);
     list_members(cx);
+    defaults::list_joined(cx);
     let Some(sample) = cx.sample() else { return };
     if sample.in_recovery && cx.settings.cluster.standby_cluster.is_none() {
         return;
@@ -115,6 +117,7 @@ fn leader_keys(cx: &mut Context) {
     if !sample.in_recovery {
         write_history(cx, sample);
         note_own_epoch(cx);
+        defaults::write_mode(cx);
     }
 }
 

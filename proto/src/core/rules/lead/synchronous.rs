@@ -4,7 +4,7 @@
 use crate::config::SyncMode;
 use crate::core::decision::LogLevel;
 use crate::core::judge::sync::{SyncStep, SyncWait};
-use crate::core::judge::{quorum, senders, sync, transactions};
+use crate::core::judge::{defaults, quorum, senders, sync, transactions};
 use crate::core::rules::context::Context;
 use crate::core::rules::steps::configure::{self, Role};
 use crate::core::rules::steps::peers;
@@ -78,6 +78,13 @@ fn log_changes(cx: &mut Context, sample: &SqlSample) {
         return;
     }
     let alone = sync::commits_alone(config, sample);
+    if alone
+        && cx
+            .view()
+            .is_some_and(|view| defaults::is_single(config, view))
+    {
+        return;
+    }
     if alone && cx.memory.sync.logged().is_none() {
         // A new primary has no synchronous standby until its standbys have connected, also after a
         // planned switchover.

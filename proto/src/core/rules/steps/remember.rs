@@ -62,6 +62,7 @@ fn from_etcd(cx: &mut Context) -> Option<Box<Remembered>> {
             .map(|(name, url)| (name.clone(), url.clone()))
             .collect(),
         listed,
+        joined: view.joined.clone().unwrap_or_default().members,
         epoch: epochs::highest_epoch(cx).known().unwrap_or_default(),
         timeline: view
             .highest_timeline()

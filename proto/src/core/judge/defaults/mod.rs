@@ -1,0 +1,227 @@
+//! Commits are synchronous unless the owner has said otherwise. An explicit value always wins.
+//!
+//! `synchronous_mode: quorum` is *written* to `/config`, because Patroni, `patronictl` and older versions read a missing
+//! key as off. The worst case: with two members, a silent standby blocks commits for `ttl`.
+//!
+//! Strict mode is only *implied*, by [`in_force`], because it depends on the number of members, and only the leader acts
+//! on it. The worst case: after the loss of both standbys, commits wait until one returns or an operator releases them.
+
+pub mod joined;
+
+use super::offline;
+use crate::config::{Choice, Choices, ClusterConfig, MODE_KEY, Settings, SyncMode, is_missing};
+use crate::core::seen::{Observation, Sql};
+use crate::dcs::{ClusterView, Joined, JoinedMembers, JoinedRecord};
+use crate::ids::MemberName;
+use serde_json::{Map, Value};
+use std::collections::BTreeSet;
+
+/// The default of `synchronous_mode`.
+pub const MODE: &str = "quorum";
+
+/// With this many members that may be synchronous, commits survive the loss of any one of them in strict mode.
+const STRICT_FROM: usize = 3;
+
+/// What becomes of `synchronous_mode`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outlook {
+    /// The key is set.
+    Chosen,
+    /// A standby cluster takes no commits. The key is written after its promotion.
+    StandbyCluster,
+    /// The owner manages commits with this PostgreSQL parameter.
+    Declined(Choice),
+    /// Each standby is `nosync`, `nofailover` or delayed. Commits would wait, and no failover would gain by it.
+    NoFitStandby,
+    /// These members run Patroni or an older version, or are absent and not known to run this one.
+    Waits(Vec<String>),
+    /// The leader writes the key, unless the cluster is paused.
+    Due,
+}
+
+/// What becomes of `synchronous_mode` in this cluster.
+pub fn outlook(config: &ClusterConfig, view: &ClusterView) -> Outlook {
+    if !config.unset.mode {
+        return Outlook::Chosen;
+    }
+    if config.standby_cluster.is_some() {
+        return Outlook::StandbyCluster;
+    }
+    let members = joined::current(view);
+    let published = members.values().flat_map(|member| &member.choices).copied();
+    let mut choices = config.unset.declined.into_iter().chain(published);
+    if let Some(choice) = choices.find(|choice| choice.is_cluster_wide()) {
+        return Outlook::Declined(choice);
+    }
+    let leader = view.leader_name().or(view.sync.leader.as_ref());
+    let standbys = || members.iter().filter(|(name, _)| Some(*name) != leader);
+    if standbys().next().is_some() && standbys().all(|(_, member)| !member.choices.is_empty()) {
+        return Outlook::NoFitStandby;
+    }
+    let older = members.iter().filter(|(_, member)| !member.defaults);
+    let older = older.map(|(name, _)| name.to_string());
+    let awaited: Vec<String> = older.chain(unknown(view, &members)).collect();
+    match awaited.is_empty() {
+        true => Outlook::Due,
+        false => Outlook::Waits(awaited),
+    }
+}
+
+/// The members of which only a name or a retained replication slot is known.
+fn unknown(view: &ClusterView, members: &JoinedMembers) -> Vec<String> {
+    let listed = view.failsafe.iter().flat_map(|list| list.members.keys());
+    let names: BTreeSet<&MemberName> = (listed.chain(view.members.keys()))
+        .chain(members.keys())
+        .collect();
+    let slots = view.status.retain_slots.iter();
+    let slots = slots.filter(|slot| !names.iter().any(|name| name.slot_name() == **slot));
+    let strangers = names.iter().filter(|name| !members.contains_key(**name));
+    (strangers.map(ToString::to_string).chain(slots.cloned())).collect()
+}
+
+/// `config` with the mode and the strictness that are in force. Every reader of these two settings gets them from here.
+pub fn in_force(mut config: ClusterConfig, view: &ClusterView) -> ClusterConfig {
+    (config.synchronous_mode, config.synchronous_mode_strict) = implied(&config, view);
+    config
+}
+
+/// The configuration in `/config`, as it is in force; `None` if that key is missing or cannot be read.
+pub fn of_view(view: &ClusterView) -> Option<ClusterConfig> {
+    Some(in_force(
+        ClusterConfig::parse(view.config.document()?),
+        view,
+    ))
+}
+
+/// `config` as it will be in force once a primary has applied the defaults to the running members.
+pub fn foreseen(mut config: ClusterConfig, view: &ClusterView) -> ClusterConfig {
+    if outlook(&config, view) == Outlook::Due {
+        (config.unset.mode, config.synchronous_mode) = (false, SyncMode::Quorum);
+    }
+    let mut members = joined::current(view);
+    for (name, member) in &mut members {
+        member.served |= view.member(name).is_some_and(|record| record.is_running());
+    }
+    let mut then = view.clone();
+    then.joined.get_or_insert_default().members = members;
+    in_force(config, &then)
+}
+
+/// The configuration in force for a member; `None` if its settings have it already. Until etcd has been read, the keys
+/// come from the disk.
+pub fn changed(o: &Observation, s: &Settings) -> Option<ClusterConfig> {
+    let from_disk;
+    let view = match &o.dcs.view {
+        Some(view) => view,
+        None => {
+            let known = offline::remembered(o, s)?;
+            from_disk = ClusterView {
+                sync: known.sync.clone(),
+                joined: Some(JoinedRecord {
+                    members: known.joined.clone(),
+                    ..JoinedRecord::default()
+                }),
+                ..ClusterView::default()
+            };
+            &from_disk
+        }
+    };
+    let config = &s.cluster;
+    (implied(config, view) != (config.synchronous_mode, config.synchronous_mode_strict))
+        .then(|| in_force(config.clone(), view))
+}
+
+fn implied(config: &ClusterConfig, view: &ClusterView) -> (SyncMode, bool) {
+    let mode = match config.unset.mode {
+        true if stays_synchronous(config, view) => SyncMode::Quorum,
+        true => SyncMode::Off,
+        false => config.synchronous_mode,
+    };
+    if !config.unset.strict {
+        return (mode, config.synchronous_mode_strict);
+    }
+    let leader = view.leader_name().and_then(|name| view.member(name));
+    let counted = joined::stored(view).filter(|(_, member)| counts(member));
+    let strict = mode != SyncMode::Off
+        && config.synchronous_node_count > 0
+        && leader.is_none_or(joined::applies_defaults)
+        && counted.count() >= STRICT_FROM;
+    (mode, strict)
+}
+
+/// When the key disappears, the standbys in `/sync` are kept until the leader has written it again. Only a running member
+/// that reads the missing key as off prevents that, because members must agree on the mode.
+fn stays_synchronous(config: &ClusterConfig, view: &ClusterView) -> bool {
+    let mut running = view.members.values();
+    view.sync.is_active()
+        && running.all(|member| joined::applies_defaults(&member.record))
+        && matches!(outlook(config, view), Outlook::Due | Outlook::Waits(_))
+}
+
+/// Whether a member counts towards strict mode. A delayed standby may confirm nothing for hours after a restart.
+fn counts(member: &Joined) -> bool {
+    let excludes = |choice: &Choice| matches!(choice, Choice::NoSync | Choice::Delayed);
+    member.defaults && member.served && !member.choices.iter().any(excludes)
+}
+
+/// The absent members that count towards an implied strict mode, until `gardenctl forget`.
+pub fn absent(view: &ClusterView) -> impl Iterator<Item = &MemberName> {
+    let counted = joined::stored(view).filter(|(_, member)| counts(member));
+    (counted.map(|(name, _)| name)).filter(|name| !view.members.contains_key(*name))
+}
+
+/// Whether the cluster is known to consist of one member, so that no standby is missing. That needs a list from which
+/// absent members do not disappear.
+pub fn is_single(config: &ClusterConfig, view: &ClusterView) -> bool {
+    let has_list =
+        view.joined.is_some() || (view.failsafe.is_some() && config.failsafe_mode.is_none());
+    let members = joined::current(view);
+    has_list && members.len() + unknown(view, &members).len() == 1
+}
+
+/// The choices that this member publishes. The server also shows those made by `ALTER SYSTEM` or in an included file.
+pub fn own_choices(o: &Observation, s: &Settings) -> Choices {
+    let mut choices = s.own.commits.clone();
+    choices.extend(Choice::of_tags(&s.tags));
+    if let (Sql::Sample(sample), true) = (&o.postgres.sql, s.cluster.unset.mode) {
+        let level = sample.synchronous_commit.as_str().into();
+        choices.extend(Choice::of_parameter("synchronous_commit", &level));
+        let names = sample.synchronous_standby_names.as_str();
+        let written = o
+            .postgres
+            .conf
+            .as_ref()
+            .map(|conf| conf.sync_names.as_str());
+        if !names.trim().is_empty() && !s.cluster.is_synchronous() && written != Some(names) {
+            choices.insert(Choice::OwnNames);
+        }
+    }
+    choices
+}
+
+/// The first `/config` of a cluster that this member has created.
+///
+/// Only a new cluster gets `use_pg_rewind`, because a rewind discards data. What `pg_rewind` needs exists anyway:
+/// `wal_log_hints` is on by default, and the bootstrap creates the rewind user.
+pub fn first_document(s: &Settings) -> Map<String, Value> {
+    let mut document = s.dynamic.clone();
+    let declines = s.own.commits.iter().any(|choice| choice.is_cluster_wide());
+    if s.cluster.unset.mode && s.cluster.unset.declined.is_none() && !declines {
+        document.insert(MODE_KEY.into(), MODE.into());
+    }
+    if !s.own.no_rewind {
+        if is_missing(&document, "postgresql") {
+            document.insert("postgresql".into(), Map::new().into());
+        }
+        let section = document
+            .get_mut("postgresql")
+            .and_then(Value::as_object_mut);
+        if let Some(section) = section.filter(|section| is_missing(section, "use_pg_rewind")) {
+            section.insert("use_pg_rewind".into(), true.into());
+        }
+    }
+    document
+}
+
+#[cfg(test)]
+mod tests;
