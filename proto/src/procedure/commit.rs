@@ -2,7 +2,7 @@
 //! next leader may start.
 
 use super::Procedure;
-use crate::config::ClusterConfig;
+use crate::config::{ClusterConfig, STRICT_KEY};
 use crate::core::judge::failsafe;
 use crate::dcs::{ClusterView, Compare, Key, Op, RecordState, Snapshot, SyncRecord, Txn};
 use crate::ids::{MemberName, SystemId};
@@ -92,7 +92,7 @@ pub fn forward(
         keys,
         system,
         (&procedure.origin, &procedure.members),
-        procedure.strict_meanwhile,
+        procedure.strict_meanwhile.map(Value::Bool),
     ))
 }
 
@@ -102,7 +102,7 @@ pub fn adopt(
     keys: Keys<'_>,
     system: SystemId,
     (leader, urls): (&MemberName, &BTreeMap<MemberName, String>),
-    strict: Option<bool>,
+    strict: Option<Value>,
 ) -> Txn {
     let mut txn = set_strict(keys, strict);
     txn.when
@@ -134,12 +134,15 @@ pub fn adopt(
     txn
 }
 
-/// Sets `synchronous_mode_strict` in the dynamic configuration; `None` changes nothing.
-pub fn set_strict(keys: Keys<'_>, strict: Option<bool>) -> Txn {
+/// Sets `synchronous_mode_strict` in the dynamic configuration. Null removes the key, and `None` changes nothing.
+pub fn set_strict(keys: Keys<'_>, strict: Option<Value>) -> Txn {
     let (Some(strict), Some(mut document)) = (strict, keys.view.config.document().cloned()) else {
         return Txn::when(Vec::new(), Vec::new());
     };
-    document.insert("synchronous_mode_strict".into(), strict.into());
+    match strict {
+        Value::Null => document.shift_remove(STRICT_KEY),
+        value => document.insert(STRICT_KEY.into(), value),
+    };
     Txn::when(
         vec![keys.unchanged(Key::Config)],
         vec![Op::put(Key::Config, Value::Object(document).to_string())],

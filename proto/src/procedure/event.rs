@@ -23,6 +23,11 @@ pub enum Event {
     Cancelled,
     /// The members run with their old data again.
     Undone,
+    /// The operator lets commits go on until the first clone, although strict mode is in force.
+    StrictLifted {
+        /// Strict mode is implied, rather than set.
+        unset: bool,
+    },
     /// `synchronous_mode_strict` has its configured value again.
     StrictRestored,
     /// All members run with the chosen data.
@@ -74,6 +79,9 @@ impl Procedure {
                 };
                 self.poolers = Value::Null;
                 self.stopped = None;
+            }
+            Event::StrictLifted { unset } => {
+                (self.strict_meanwhile, self.strict_unset) = (Some(false), unset);
             }
             Event::StrictRestored => self.strict_meanwhile = None,
             Event::Started => {

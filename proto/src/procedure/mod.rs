@@ -114,11 +114,23 @@ pub struct Procedure {
     pub poolers: Value,
     /// The value of `synchronous_mode_strict` from the commit until a standby is synchronous, if it differs.
     pub strict_meanwhile: Option<bool>,
+    /// `synchronous_mode_strict` was not set before, so it is removed again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub strict_unset: bool,
     /// When the new data replaced the old. Version 0.3.0 has not recorded that.
     pub committed: Option<WallTime>,
 }
 
 impl Procedure {
+    /// The value that `synchronous_mode_strict` gets back, if the procedure changes it. Null removes the key.
+    pub fn strict_afterwards(&self) -> Option<Value> {
+        self.strict_meanwhile
+            .map(|meanwhile| match self.strict_unset {
+                true => Value::Null,
+                false => Value::Bool(!meanwhile),
+            })
+    }
+
     /// Reads `/procedure`, if the key exists.
     ///
     /// # Errors

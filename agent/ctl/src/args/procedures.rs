@@ -56,6 +56,9 @@ pub struct Restore {
     /// The member that restores the backup, and then leads. Default: the leader
     #[arg(long, value_name = "NAME")]
     pub member: Option<String>,
+    /// In strict mode: the leader alone acknowledges commits until a standby has been cloned. Otherwise they wait
+    #[arg(long, conflicts_with_all = ["back", "finish"])]
+    pub write_without_standby: bool,
     /// Do not pause PgBouncer, so that open transactions are ended instead of awaited
     #[arg(long)]
     pub no_hold: bool,

@@ -136,6 +136,7 @@ pub fn draft(
         system,
         poolers: serde_json::Value::Null,
         strict_meanwhile: None,
+        strict_unset: cluster.config.unset.strict,
         committed: None,
     })
 }

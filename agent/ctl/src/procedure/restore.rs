@@ -12,6 +12,7 @@ use crate::output::moment;
 use crate::say;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use proto::config::ClusterConfig;
 use proto::ids::MemberName;
 use proto::procedure::{Goal, LATEST, Procedure, Step};
 
@@ -99,8 +100,9 @@ async fn planned(
         "  2. If you accept the copy: stop all members, set their data aside, and start {origin} with the copy."
     );
     say!("  3. Clone the standbys. Until then no failover is possible.");
-    plan::without_standby(&cluster.config).inspect(|text| say!("  {text}"));
-    if cluster.config.is_synchronous() && cluster.config.synchronous_mode_strict {
+    let config = until_cloned(cluster, args.write_without_standby);
+    about_commits(&config).inspect(|text| say!("  {text}"));
+    if config.is_synchronous() && config.synchronous_mode_strict {
         // A console that refuses the login is reported when the clients are to be held.
         let poolers = Poolers::survey(session, cluster).await.unwrap_or_default();
         poolers.wait_limit().inspect(|limit| {
@@ -119,6 +121,22 @@ async fn planned(
         lines.iter().for_each(|line| say!("{line}"));
     }
     Ok(procedure)
+}
+
+/// The configuration until the first standby has been cloned.
+fn until_cloned(cluster: &Cluster, lifts_strict: bool) -> ClusterConfig {
+    let mut config = cluster.config.clone();
+    config.synchronous_mode_strict &= !lifts_strict;
+    config
+}
+
+/// Whether commits wait for the first clone, and how to let them go on.
+fn about_commits(config: &ClusterConfig) -> Option<String> {
+    let option = match config.synchronous_mode_strict {
+        true => " With --write-without-standby, the leader alone acknowledges them until then.",
+        false => "",
+    };
+    plan::without_standby(config).map(|text| format!("{text}{option}"))
 }
 
 /// Only a primary archives its current segment, so a failover in progress is awaited. At worst, the restore of a
@@ -149,6 +167,9 @@ async fn forward(run: &mut Run<'_>, args: &Restore) -> CtlResult<()> {
             format!("this restore has begun on {origin}"),
             "remove --member, or cancel it first",
         );
+    }
+    if args.write_without_standby {
+        run.lift_strict().await?;
     }
     run.complete(async |run| prepare(run, args).await).await
 }
@@ -198,6 +219,11 @@ async fn prepare(run: &mut Run<'_>, args: &Restore) -> CtlResult<()> {
             ),
             format!("correct the cause, or follow {}", plan::by_hand("restore")),
         );
+    }
+    // A repeated command has printed no plan, and the plan may be hours old.
+    let config = until_cloned(&run.cluster, run.procedure.strict_meanwhile.is_some());
+    if config.synchronous_mode_strict {
+        about_commits(&config).inspect(|text| say!("{text}"));
     }
     match run.approved("Replace the cluster's data with this copy, and give up all later commits?")
     {

@@ -163,11 +163,31 @@ impl Run<'_> {
         }
     }
 
-    /// Gives `synchronous_mode_strict` its configured value again.
+    /// Lets the leader alone acknowledge commits until a standby is synchronous, if they would wait.
+    pub async fn lift_strict(&mut self) -> CtlResult<()> {
+        let (config, stage) = (&self.cluster.config, self.procedure.stage);
+        let waits = config.is_synchronous() && config.synchronous_mode_strict;
+        let is_open = matches!(
+            stage,
+            Stage::Prepare | Stage::Stop | Stage::Undo | Stage::Start
+        );
+        if !waits || !is_open || self.procedure.strict_meanwhile.is_some() {
+            return Ok(());
+        }
+        // Before that stage, the commit changes the key.
+        let now = (stage == Stage::Start).then_some(serde_json::Value::Bool(false));
+        let unset = config.unset.strict;
+        self.record_with(Event::StrictLifted { unset }, |cluster| {
+            Ok(commit::set_strict(keys(cluster), now.clone()))
+        })
+        .await
+    }
+
+    /// Gives `synchronous_mode_strict` its configured value again, or removes it if it had none.
     async fn restore_strict(&mut self) -> CtlResult<()> {
-        let strict = self.procedure.strict_meanwhile.map(|meanwhile| !meanwhile);
+        let strict = self.procedure.strict_afterwards();
         self.record_with(Event::StrictRestored, |cluster| {
-            Ok(commit::set_strict(keys(cluster), strict))
+            Ok(commit::set_strict(keys(cluster), strict.clone()))
         })
         .await
     }

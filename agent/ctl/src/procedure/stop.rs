@@ -190,10 +190,7 @@ impl Run<'_> {
     }
 
     async fn commit_back(&mut self, reserve: MemberName) -> CtlResult<()> {
-        let (system, strict) = (
-            self.procedure.system,
-            self.procedure.strict_meanwhile.map(|meanwhile| !meanwhile),
-        );
+        let (system, strict) = (self.procedure.system, self.procedure.strict_afterwards());
         self.agents.all(Step::Park, None).await?;
         self.until_unlocked().await?;
         let used = self
@@ -219,7 +216,7 @@ impl Run<'_> {
                 keys(cluster),
                 system,
                 (&reserve, &urls),
-                strict,
+                strict.clone(),
             ))
         })
         .await

@@ -276,3 +276,59 @@ fn pgbackrest_accepts_the_time_that_stands_for_latest() {
         leader.sql_until(ORDERS, "1").await
     });
 }
+
+#[test]
+fn commits_go_on_before_the_first_clone_on_request_and_strict_mode_stays_implied() {
+    cluster_test("restore_implied_strict", async {
+        let cluster = restorable(builder()?.defaults()).await?;
+        let leader = whole(&cluster).await?;
+        let (script, gate) = (cluster.dir().join("clone"), leader.dir.join("gate"));
+        let text = format!(
+            "#!/bin/sh\ntouch {gate}\nuntil test -e {gate}.open; do sleep 0.1; done\nexec {}/pg_basebackup \"$@\"\n",
+            cluster.binaries().postgres.display(),
+            gate = gate.display()
+        );
+        std::fs::write(&script, text)?;
+        std::fs::set_permissions(&script, std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
+        for member in cluster.members() {
+            let change = json!({"postgresql": {"bin_name": {"pg_basebackup": script}}});
+            member.reconfigure(&change).await?;
+        }
+        leader.sql("CREATE TABLE orders (n int)").await?;
+        let time = leader.sql("SELECT now()").await?;
+        leader.sql("INSERT INTO orders VALUES (0)").await?;
+        let before = cluster.dynamic().await?;
+        ensure!(before.get("synchronous_mode_strict").is_none(), "{before}");
+
+        // The operator learns of the wait from the first attempt, and adds the option to the second.
+        let said = refused(&cluster, &["restore", "--to", &time], "was not accepted").await?;
+        let offer = "Commits wait until a standby streams. With --write-without-standby";
+        ensure!(said.contains(offer), "{said}");
+        let restore = [
+            "restore",
+            "--to",
+            &time,
+            "--force",
+            "--write-without-standby",
+        ];
+        let write = async {
+            wait::until("the first clone", BOOTSTRAP_LIMIT, || async {
+                gate.exists()
+                    .then_some(())
+                    .ok_or(String::from("it has not begun"))
+            })
+            .await?;
+            let written = leader.sql("INSERT INTO orders VALUES (1)").await;
+            std::fs::write(gate.with_extension("open"), "")?;
+            written
+        };
+        tokio::try_join!(cluster.ctl_ok(&restore), write)?;
+        ensure!(
+            cluster.dynamic().await? == before,
+            "{}",
+            cluster.dynamic().await?
+        );
+        ensure!(whole(&cluster).await?.sql(ORDERS).await? == "1");
+        Ok(())
+    });
+}
