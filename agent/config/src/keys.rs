@@ -161,7 +161,7 @@ pub const KEYS: &[Key] = &[
     key("bootstrap.dcs.slots", Mapping, "", "Permanent replication slots by name."),
     key("bootstrap.dcs.permanent_slots", Mapping, "", "Old name of slots."),
     key("bootstrap.dcs.permanent_replication_slots", Mapping, "", "Old name of slots."),
-    key("bootstrap.dcs.ignore_slots", Mappings, "", "Replication slots that the agent must not drop."),
+    key("bootstrap.dcs.ignore_slots", Mappings, "", "Replication slots that the agent must neither copy nor drop."),
     key("bootstrap.dcs.standby_cluster", Section, "", "Makes this a standby cluster, which replicates another cluster."),
     key("bootstrap.dcs.standby_cluster.host", Text, "", "Host of the other cluster's primary."),
     key("bootstrap.dcs.standby_cluster.port", Whole, "5432", "Port of the other cluster's primary."),

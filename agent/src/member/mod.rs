@@ -15,6 +15,7 @@
 mod addresses;
 mod contact;
 mod dispatch;
+mod logical_slots;
 mod observe;
 mod old_store;
 mod parking;
@@ -284,6 +285,7 @@ impl Member {
         self.note_remembered();
         self.defaults_may_have_changed();
         self.standby_slots_may_have_changed();
+        self.logical_slots_may_have_changed();
         self.observation.dcs.old_store = self.old_store.latest(self.observation.dcs.view.as_ref());
         self.observation.dcs.addresses = self.addresses.latest(self.observation.dcs.view.as_ref());
         let (decision, memory) =

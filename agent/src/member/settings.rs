@@ -163,7 +163,8 @@ impl Member {
             };
             tracing::info!("synchronous_mode_strict is not set, and its default is {state}");
         }
-        self.cluster.send_replace(Arc::new(cluster.clone()));
+        self.cluster
+            .send_replace(Arc::new(self.with_logical_slots(&cluster)));
         Arc::make_mut(&mut self.settings).cluster = cluster;
     }
 
@@ -264,7 +265,7 @@ impl Member {
         }
         self.watchdog.reconfigure(config.watchdog.clone());
         self.cluster
-            .send_replace(Arc::new(settings.cluster.clone()));
+            .send_replace(Arc::new(self.with_logical_slots(&settings.cluster)));
         // Sent even if nothing has changed, because the REST server then reads its certificates again.
         self.config.send_replace(Arc::new(config));
         self.postgres.has_settings(settings.conf_generation);

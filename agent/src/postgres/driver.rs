@@ -354,9 +354,9 @@ async fn carry_out_job(cx: &JobCx, job: &Job) -> Result<JobEnd, JobError> {
         Job::Promote { epoch: _, above } => promote::run(cx, *above).await,
         Job::Restart {
             timeout,
-            request: _,
+            request,
             follow,
-        } => follow::again(cx, follow, *timeout).await,
+        } => follow::again(cx, follow, *timeout, request.is_some()).await,
         Job::Follow { follow } => follow::run(cx, follow).await,
         Job::CopySlots {
             slots,

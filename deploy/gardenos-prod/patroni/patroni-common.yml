@@ -55,7 +55,8 @@ bootstrap:
         max_replication_slots: 20
         max_prepared_transactions: 0
         track_commit_timestamp: "off"
-    # A logical slot listed here exists on all nodes and survives a failover; its consumer may see changes twice. WAL
+    # A logical slot that is not temporary is copied to all nodes and survives a failover, unless ignore_slots names it.
+    # The agent creates those that are listed here. A consumer may see changes twice. WAL
     # and dead rows are retained while the consumer is disconnected. Never list Realtime's temporary slots
     # (supabase_realtime_…): permanent ones would retain WAL without listeners, replay it to the next listener, and
     # prevent Realtime from creating its slot for messages.

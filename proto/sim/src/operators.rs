@@ -338,7 +338,11 @@ impl World {
             _ => {
                 let named = (kind != Kind::Switchover).then_some(&candidate);
                 let wait = !self.conditions.impatient;
-                FailoverRecord::value_with(Some(&leader.as_str().into()), named, None, false, wait)
+                let options = proto::dcs::RequestOptions {
+                    wait,
+                    ..Default::default()
+                };
+                FailoverRecord::value_with(Some(&leader.as_str().into()), named, None, options)
             }
         };
         self.write_request(value);

@@ -15,6 +15,7 @@ mod heartbeats;
 mod hold;
 mod invariants;
 mod journal;
+mod lasting_slots;
 mod leading;
 mod lost_etcd;
 mod member_list;

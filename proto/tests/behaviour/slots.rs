@@ -178,7 +178,8 @@ fn a_new_logical_slot_is_published_before_loop_wait_has_passed() {
     // The write is not repeated at once while the watch has yet to deliver it.
     assert_eq!(next_status(without_slot, Duration::ZERO), None);
     // A slot that has only advanced waits for `loop_wait`.
-    let with_slot = r#"{"optime": 100, "slots": {"cdc": 90}}"#;
+    let with_slot = r#"{"optime": 100, "slots": {"cdc": 90}, "garden_logical_slots": {"cdc": {"database": "db",
+        "plugin": "pgoutput", "fate": "kept", "confirmed": 90, "declared": true, "holder": ["node1", 1]}}}"#;
     assert_eq!(next_status(with_slot, loop_wait / 5), None);
     let status = next_status(with_slot, loop_wait).expect("a write of /status");
     assert_eq!(status["slots"]["cdc"], 95);

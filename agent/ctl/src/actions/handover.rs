@@ -18,7 +18,7 @@ use garden_report::rest::stamp::Stamp;
 use hyper::Method;
 use proto::config::Tags;
 use proto::core::judge::failsafe;
-use proto::dcs::{FailoverRecord, Key, MemberRecord, Op, Txn};
+use proto::dcs::{FailoverRecord, Key, MemberRecord, Op, RequestOptions, Txn};
 use proto::ids::MemberName;
 use serde_json::{Map, Value, json};
 
@@ -53,6 +53,7 @@ struct OperatorRequest {
     scheduled: Option<Stamp>,
     old_primary_is_down: bool,
     now: bool,
+    drop_logical_slots: bool,
 }
 
 /// `switchover`.
@@ -69,6 +70,9 @@ pub async fn switchover(session: &Session, args: Switchover) -> CtlResult<()> {
     if !args.now {
         refuse_last_stop(session, &cluster).await?;
         session.add_profiles(&mut cluster).await;
+    }
+    if !args.drop_logical_slots {
+        refuse_lost_slots(&cluster)?;
     }
     print_differences(&cluster, candidate.as_deref());
     let when = match (args.scheduled, force) {
@@ -94,6 +98,7 @@ pub async fn switchover(session: &Session, args: Switchover) -> CtlResult<()> {
         scheduled,
         old_primary_is_down: false,
         now: args.now,
+        drop_logical_slots: args.drop_logical_slots,
     };
     go(session, &cluster, request, force).await
 }
@@ -113,6 +118,19 @@ async fn refuse_last_stop(session: &Session, cluster: &Cluster) -> CtlResult<()>
             "correct that first, or add --now to switch over and be left without this member",
         ),
     }
+}
+
+/// Fails if the leader has logical slots that it does not offer to the standbys. Such a leader runs version 0.5.0, and
+/// would not refuse the switchover itself.
+fn refuse_lost_slots(cluster: &Cluster) -> CtlResult<()> {
+    let slots = differences::unmanaged_slots(&cluster.facts()).join(", ");
+    if slots.is_empty() {
+        return Ok(());
+    }
+    says(
+        format!("the switchover would lose these logical slots: {slots}"),
+        "upgrade the leader's agent or add them to slots, and wait for the copies. To lose them, add --drop-logical-slots",
+    )
 }
 
 fn print_differences(cluster: &Cluster, candidate: Option<&str>) {
@@ -155,6 +173,7 @@ pub async fn failover(session: &Session, args: Failover) -> CtlResult<()> {
         scheduled: None,
         old_primary_is_down: args.old_primary_is_down,
         now: false,
+        drop_logical_slots: false,
     };
     if cluster.leader().is_none() {
         refuse_second_primary(&cluster, &request)?;
@@ -489,6 +508,9 @@ async fn ask(
     if request.now {
         body.insert("now".into(), json!(true));
     }
+    if request.drop_logical_slots {
+        body.insert("drop_logical_slots".into(), json!(true));
+    }
     if record.capabilities.is_some() {
         body.insert("wait".into(), json!(true));
     }
@@ -520,8 +542,11 @@ async fn write_key(cluster: &Cluster, request: &OperatorRequest) -> CtlResult<()
             name(&request.leader).as_ref(),
             candidate.as_ref(),
             at.as_deref(),
-            request.now,
-            false,
+            RequestOptions {
+                now: request.now,
+                wait: false,
+                drop_logical_slots: request.drop_logical_slots,
+            },
         ),
     };
     let txn = Txn::always(vec![Op::put(Key::Failover, value)]);

@@ -207,6 +207,9 @@ pub struct Switchover {
     /// Prepare with only one checkpoint, and proceed even if an open transaction prevents pausing the PgBouncers in garden.poolers
     #[arg(long)]
     pub now: bool,
+    /// Proceed even if the candidate has no copy of a logical replication slot, whose consumer then loses changes
+    #[arg(long)]
+    pub drop_logical_slots: bool,
     #[command(flatten)]
     pub force: Force,
 }

@@ -1,6 +1,7 @@
 //! Copies the leader's logical slots to a standby: reads their state files over SQL, stops PostgreSQL, writes the
 //! files, and starts it again. PostgreSQL is stopped only after checking that the copies can be used.
 
+use super::super::conf;
 use super::super::connect::{self, Role};
 use super::super::context::PgContext;
 use super::super::pgdata;
@@ -10,6 +11,7 @@ use super::{start, would_start};
 use crate::postgres::pgdata::controldata;
 use crate::postgres::slots::{STATEMENT_LIMIT, proof};
 use garden_client::postgres::ConnectError;
+use proto::config::PermanentSlot;
 use proto::core::seen::{Failure, JobEnd, Upstream};
 use proto::wal::Lsn;
 use std::fs;
@@ -21,6 +23,9 @@ use tokio::time::Instant;
 
 /// How long replay may stall before it has reached what the consumer has confirmed on the leader.
 const REPLAY_LIMIT: Duration = Duration::from_secs(5);
+
+/// How long an operator's restart waits for the slots, before it proceeds without them.
+const REQUESTED_LIMIT: Duration = Duration::from_secs(15);
 
 /// `SLOT_MAGIC` (PostgreSQL source, `slot.c`).
 const MAGIC: u32 = 0x0105_1CA1;
@@ -61,16 +66,106 @@ pub(in crate::postgres) async fn run(
     follow: &Upstream,
     timeout: Duration,
 ) -> Result<JobEnd, JobError> {
-    job.phase("reading them from the leader").await;
+    let found = prepare(job, slots, leader, follow).await?;
+    restart_with(job, found, leader, follow, timeout).await
+}
+
+/// An operator's restart of a standby also takes the copies that it lacks, which is how the last synchronous standby gets
+/// them. `None` if there is nothing to copy, or if that fails: the restart must not depend on the leader.
+pub(in crate::postgres) async fn with_requested_restart(
+    job: &JobCx,
+    follow: &Upstream,
+    timeout: Duration,
+) -> Option<Result<JobEnd, JobError>> {
+    let (ctx, cluster) = (job.ctx(), job.ctx().cluster());
+    let keeps =
+        cluster.use_slots && cluster.standby_cluster.is_none() && !ctx.config().tags.never_leads();
+    let logical = cluster
+        .slots
+        .iter()
+        .filter(|(_, slot)| matches!(slot, PermanentSlot::Logical { .. }));
+    let mut names: Vec<String> = logical.map(|(name, _)| name.clone()).collect();
+    if !keeps || names.is_empty() || !matches!(follow, Upstream::Member { .. }) {
+        return None;
+    }
+    let dir = ctx.data_dir();
+    let lacking = move || -> io::Result<Vec<String>> {
+        let is_standby = pgdata::has_signal_file(&dir);
+        names.retain(|name| is_standby && !dir.join("pg_replslot").join(name).exists());
+        Ok(names)
+    };
+    let names = job
+        .blocking(lacking)
+        .await
+        .ok()
+        .filter(|names| !names.is_empty())?;
+    let prepared = tokio::time::timeout(REQUESTED_LIMIT, prepare(job, &names, follow, follow));
+    let why = match prepared.await {
+        Ok(Ok(found)) => return Some(restart_with(job, found, follow, follow, timeout).await),
+        Ok(Err(JobError::Failed(failure) | JobError::Diagnosed(failure, _))) => failure.to_string(),
+        Ok(Err(other)) => return Some(Err(other)),
+        Err(_) => format!(
+            "they could not be read within {}",
+            proto::time::human(REQUESTED_LIMIT)
+        ),
+    };
+    tracing::warn!("this restart copies no logical slots: {why}");
+    None
+}
+
+/// Reads those of the slots that this standby can use.
+async fn prepare(
+    job: &JobCx,
+    slots: &[String],
+    leader: &Upstream,
+    follow: &Upstream,
+) -> Result<Vec<SlotFile>, JobError> {
+    job.phase("reading logical slots from the leader").await;
     let found = fetch(job.ctx(), leader, slots)
         .await
         .map_err(|err| JobError::source(&err))?;
-    let found = usable(job, found).await?;
+    let mut found = usable(job, found).await?;
     if found.is_empty() {
         let why = String::from("none of the leader's logical slots can be copied to this standby");
         return Err(JobError::Failed(Failure::SourceUnavailable(why)));
     }
+    found.truncate(room(job, follow).await?);
     replayed(job, &found).await?;
+    Ok(found)
+}
+
+/// How many more logical slots this standby can start with; at least one. With too many, or with too low a `wal_level`,
+/// PostgreSQL would stay down.
+async fn room(job: &JobCx, follow: &Upstream) -> Result<usize, JobError> {
+    let state = job.shared.conf_state(true, follow);
+    let settings = conf::wanted_settings(job.ctx(), &state).await?;
+    let level = settings.get("wal_level").map_or("replica", String::as_str);
+    // PostgreSQL 19 switches logical decoding on by itself.
+    if !level.eq_ignore_ascii_case("logical") && job.ctx().major_version().await? < 19 {
+        return Err(JobError::other(format!(
+            "wal_level is {level} on this standby, but a logical slot needs logical"
+        )));
+    }
+    let sql = "SELECT pg_catalog.count(*) FROM pg_catalog.pg_replication_slots WHERE NOT temporary";
+    let client = connect::superuser(job.ctx()).await?;
+    let used: i64 = client.query_one(sql, &[]).await?.try_get(0)?;
+    let limit = settings
+        .get("max_replication_slots")
+        .and_then(|text| text.parse::<i64>().ok());
+    let free = limit.and_then(|limit| usize::try_from(limit.saturating_sub(used)).ok());
+    free.filter(|free| *free > 0).ok_or_else(|| {
+        JobError::other(format!("this standby has {used} replication slots and no room for another: raise max_replication_slots"))
+    })
+}
+
+/// Stops the standby, writes the slots, and starts it again.
+async fn restart_with(
+    job: &JobCx,
+    found: Vec<SlotFile>,
+    leader: &Upstream,
+    follow: &Upstream,
+    timeout: Duration,
+) -> Result<JobEnd, JobError> {
     would_start::check(job, true, follow).await?;
     job.check()?;
     let stop = Stop {
@@ -179,7 +274,7 @@ pub async fn fetch(
         WHERE slot_type = 'logical' AND NOT temporary AND confirmed_flush_lsn IS NOT NULL \
         AND NOT COALESCE((pg_catalog.to_jsonb(s)->>'failover')::bool, false) \
         AND wal_status IS DISTINCT FROM 'lost' AND pg_catalog.to_jsonb(s)->>'invalidation_reason' IS NULL \
-        AND slot_name::text = ANY($1)";
+        AND NOT pg_catalog.pg_is_in_recovery() AND slot_name::text = ANY($1)";
     let rows = tokio::time::timeout(STATEMENT_LIMIT, client.query(query, &[&names]))
         .await
         .map_err(|_| {

@@ -52,7 +52,13 @@ pub(crate) async fn again(
     job: &JobCx,
     follow: &Upstream,
     timeout: Duration,
+    is_requested: bool,
 ) -> Result<JobEnd, JobError> {
+    if is_requested
+        && let Some(end) = super::copy_slots::with_requested_restart(job, follow, timeout).await
+    {
+        return end;
+    }
     let standby = pgdata::has_signal_file(&job.ctx().data_dir());
     restart(job, follow, standby, timeout).await
 }

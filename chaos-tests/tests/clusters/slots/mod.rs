@@ -1,5 +1,6 @@
 //! Replication slots survive the loss of the primary, and a consumer of a logical slot continues where it was.
 
+mod lasting;
 mod subscription;
 
 use anyhow::{Context, Result, ensure};

@@ -164,17 +164,16 @@ fn a_subscription_loses_no_change_in_a_switchover_and_a_failover() {
             .parse()?;
         match version >= 170_000 {
             true => with_a_failover_slot(&mut sites, &writer).await?,
-            false => with_a_declared_slot(&mut sites, &writer).await?,
+            false => with_a_copied_slot(&mut sites, &writer).await?,
         }
         writer.stop().await;
         Ok(())
     });
 }
 
-async fn with_a_declared_slot(sites: &mut Sites, writer: &Writer) -> Result<()> {
-    sites.cluster.patch(settings("plugin: pgoutput")?).await?;
+async fn with_a_copied_slot(sites: &mut Sites, writer: &Writer) -> Result<()> {
+    sites.subscribe(block("PUBLICATION shop;")?).await?;
     is_everywhere(&sites.cluster, SLOT).await?;
-    sites.subscribe(block("create_slot = false")?).await?;
     sites.arrives("at rest").await?;
     are_proved(&sites.cluster).await?;
     sites.switchover(writer).await?;
@@ -233,13 +232,14 @@ fn an_undeclared_subscription_finishes_its_copy_and_survives_a_disconnect() {
         let copying = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
         sites.subscriber()?.sql_until(copying, "1").await?;
         sites.arrives("during the copy").await?;
-        let unknown = "is in neither slots nor ignore_slots";
+        let only_its_slot = |status: &Value| {
+            let slots = status["garden_logical_slots"].as_object();
+            slots.is_some_and(|slots| slots.keys().eq([SLOT]))
+        };
         sites
-            .leader()?
-            .logs(&format!("slot shop {unknown}"))
+            .cluster
+            .key_until("status", "the slot", only_its_slot)
             .await?;
-        let (_, said) = sites.cluster.ctl(&["doctor"]).await?;
-        ensure!(said.contains(&format!("shop on node1 {unknown}")), "{said}");
 
         sites.disconnect().await?;
         sites.write("while it is away").await?;

@@ -61,7 +61,10 @@ fn with_a_name_in_latin1(encoding: &str) {
             ("OK", "certificates"),
         ];
         reports(&cluster, 1, &findings).await?;
-        cluster.ctl_ok(&["switchover", "--force"]).await.map(drop)
+        cluster
+            .ctl_ok(&["switchover", "--force", "--drop-logical-slots"])
+            .await
+            .map(drop)
     });
 }
 

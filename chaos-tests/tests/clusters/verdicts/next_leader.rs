@@ -103,6 +103,12 @@ fn roll_keeps_the_changes_of_a_slot_that_no_standby_has() {
         let cluster = prepared(2, json!({"wal_level": "logical"}))?;
         start(&cluster).await?;
         let leader = cluster.member(0)?;
+        cluster
+            .patch(json!({"ignore_slots": [{"name": "cdc"}]}))
+            .await?;
+        leader
+            .logs("the dynamic configuration has changed: ignore_slots")
+            .await?;
         leader
             .sql("SELECT pg_create_logical_replication_slot('cdc', 'test_decoding')")
             .await?;

@@ -163,6 +163,19 @@ fn some_of(names: impl Iterator<Item = impl ToString>) -> String {
     names.join(", ") + more
 }
 
+/// The logical slots of a primary that are neither copied nor ignored.
+pub fn unmanaged_slots(facts: &Facts) -> Vec<String> {
+    let leader = facts
+        .leader()
+        .filter(|_| facts.config.standby_cluster.is_none());
+    let slots = leader.and_then(|leader| facts.report(leader)?.slots.clone());
+    let slots = slots.into_iter().flatten();
+    slots
+        .filter(|slot| slot.logical && slot.is_usable() && slot.belongs_to(Owner::Unknown))
+        .map(|slot| slot.name)
+        .collect()
+}
+
 fn slots(facts: &Facts, leader: &MemberName, name: &MemberName) -> Option<Vec<Difference>> {
     let mut slots = facts.report(leader)?.slots.clone()?;
     let copies = facts.report(name)?.slots.as_ref()?;
@@ -175,13 +188,15 @@ fn slots(facts: &Facts, leader: &MemberName, name: &MemberName) -> Option<Vec<Di
     slots.retain(|slot| slot.logical && slot.is_usable() && !is_copied(slot));
     let difference = |slot: Slot| {
         let advice = match (slot.failover, slot.belongs_to(Owner::Cluster)) {
-            (true, _) => {
-                "check sync_replication_slots and hot_standby_feedback, and see PostgreSQL's log there"
-            }
-            (false, true) => "see the agent's log there",
+            (true, _) => String::from(
+                "check sync_replication_slots and hot_standby_feedback, and see PostgreSQL's log there",
+            ),
+            (false, true) => format!(
+                "see the agent's log there. The last synchronous standby takes its copy only with `gardenctl restart CLUSTER {name}`. Patroni and version 0.5.0 copy only what is in slots"
+            ),
             (false, false) => {
                 let text = format!(
-                    "if {name} led, the logical slot {} would be gone. Add it to slots with `gardenctl edit-config`",
+                    "if {name} led, the logical slot {} would be gone. Remove it from ignore_slots, or add it to slots, with `gardenctl edit-config`",
                     slot.name
                 );
                 return Difference {

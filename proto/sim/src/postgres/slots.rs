@@ -139,11 +139,16 @@ impl World {
         }
     }
 
-    /// Names a configured logical slot that a member does not have yet.
+    /// Names a configured logical slot that a member does not have yet. The only standby of a synchronous cluster
+    /// is not restarted for a copy.
     pub fn missing_logical_slot(&self) -> Option<String> {
+        let needed = usize::from(self.config.is_synchronous() && self.nodes.len() == 2);
         let (name, _) = self.config.slots.iter().find(|(name, slot)| {
             matches!(slot, PermanentSlot::Logical { .. })
-                && (0..self.nodes.len()).any(|n| self.slot(n, name).is_none())
+                && (0..self.nodes.len())
+                    .filter(|n| self.slot(*n, name).is_none())
+                    .count()
+                    > needed
         })?;
         Some(format!("a member lacks the slot {name}"))
     }

@@ -16,6 +16,7 @@ mod refusals;
 mod scenarios;
 mod settings;
 mod shutdowns;
+mod slots;
 mod slow_host;
 mod unlisted;
 mod voters;

@@ -5,7 +5,7 @@ use crate::core::seen::Session;
 use crate::dcs::records::RECORD_VERSION;
 use crate::dcs::{
     ClusterView, Compare, CutOffRecord, FailoverRecord, Key, LeaseRecord, Op, RecordEntry,
-    RecordState, StatusRecord, SyncRecord, TimelineClaim, Txn,
+    RecordState, RequestOptions, StatusRecord, SyncRecord, TimelineClaim, Txn,
 };
 use crate::ids::{Epoch, MemberName, Revision, SystemId};
 use crate::wal::{Lsn, Timeline};
@@ -394,7 +394,12 @@ pub fn request_failover(view: &ClusterView, s: &Settings, candidate: &MemberName
     let leads = Compare::Value(Key::Leader, s.me.as_str().to_owned());
     let as_read = view.failover.as_ref();
     let as_read = as_read.map(|request| Compare::Unchanged(Key::Failover, request.modified));
-    let value = FailoverRecord::value(Some(&s.me), Some(candidate), None);
+    // A leader that cannot work must not stay for the sake of a logical slot.
+    let options = RequestOptions {
+        drop_logical_slots: true,
+        ..RequestOptions::default()
+    };
+    let value = FailoverRecord::value_with(Some(&s.me), Some(candidate), None, options);
     Txn::when(
         [leads].into_iter().chain(as_read).collect(),
         vec![Op::put(Key::Failover, value)],
@@ -412,8 +417,11 @@ pub fn name_candidate(request: &FailoverRecord, candidate: &MemberName) -> Txn {
                 request.leader.as_ref(),
                 Some(candidate),
                 None,
-                request.now,
-                wait,
+                RequestOptions {
+                    now: request.now,
+                    wait,
+                    drop_logical_slots: request.drop_logical_slots,
+                },
             )
         }
     };

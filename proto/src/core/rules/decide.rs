@@ -326,6 +326,9 @@ fn during_job(cx: &mut Context) -> Reason {
         Job::CopySlots { leader, .. } if !follows(cx, leader) => {
             Some("its source is no longer the leader")
         }
+        Job::CopySlots { .. } if follow::logical_slots::is_needed_again(cx, job) => {
+            Some("commits need this standby")
+        }
         // The checkpoint before the stop can take minutes. The worst case is a restart that must be requested again.
         Job::Restart { .. } | Job::Follow { .. } if delays_the_election(cx, job) => {
             Some("a new leader must be elected first")

@@ -1,6 +1,6 @@
 //! The cluster-wide keys: `/initialize`, `/config`, `/status`.
 
-use super::{lsn, object};
+use super::{LogicalSlotRecord, LogicalSlotRecords, lsn, object};
 use crate::ids::{LeaseId, Revision, SystemId};
 use crate::wal::{Lsn, Timeline};
 use serde::{Deserialize, Serialize};
@@ -136,6 +136,9 @@ pub struct StatusRecord {
     pub slots: BTreeMap<String, u64>,
     /// The replication slots of members that are kept even if the member's key has expired.
     pub retain_slots: Vec<String>,
+    /// The logical slots that outlast a change of leader. Patroni and version 0.5.0 erase this field when they lead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub logical_slots: Option<LogicalSlotRecords>,
 }
 
 impl StatusRecord {
@@ -174,6 +177,7 @@ impl StatusRecord {
             confirmed: map.get("garden_confirmed").and_then(WalPoint::parse),
             slots,
             retain_slots,
+            logical_slots: (map.get("garden_logical_slots")).and_then(LogicalSlotRecord::parse_all),
         })
     }
 
@@ -194,6 +198,9 @@ impl StatusRecord {
             let mut names = self.retain_slots.clone();
             names.sort();
             map.insert("retain_slots".into(), json!(names));
+        }
+        if let Some(slots) = &self.logical_slots {
+            map.insert("garden_logical_slots".into(), json!(slots));
         }
         Value::Object(map).to_string()
     }

@@ -138,6 +138,9 @@ pub struct MemberRecord {
     /// A problem of the member's machine. Patroni does not publish this.
     #[serde(default)]
     pub trouble: Option<Trouble>,
+    /// The usable logical slots of a standby, in a cluster that has any. Patroni and version 0.5.0 do not publish them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub logical_slots: Option<Vec<String>>,
     /// The member is being rewound. Patroni does not publish this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rewinding: bool,
@@ -185,6 +188,9 @@ impl MemberRecord {
             capabilities: map
                 .get("garden")
                 .and_then(|v| Capabilities::deserialize(v).ok()),
+            logical_slots: map
+                .get("garden_logical_slots")
+                .and_then(|v| Vec::<String>::deserialize(v).ok()),
             trouble: map
                 .get("garden_trouble")
                 .and_then(|v| Trouble::deserialize(v).ok()),
@@ -248,6 +254,10 @@ impl MemberRecord {
         put(
             "garden_choices",
             (!self.choices.is_empty()).then(|| json!(self.choices)),
+        );
+        put(
+            "garden_logical_slots",
+            self.logical_slots.as_ref().map(|names| json!(names)),
         );
         put("garden_trouble", self.trouble.map(|t| json!(t)));
         put(

@@ -11,6 +11,7 @@ mod joined;
 mod lease;
 mod member;
 mod request;
+mod slots;
 mod sync;
 
 use crate::wal::Lsn;
@@ -23,6 +24,7 @@ pub use member::*;
 pub use request::*;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+pub use slots::*;
 use std::fmt;
 use std::str::FromStr;
 pub use sync::*;

@@ -15,6 +15,20 @@ const NOW: &str = "now";
 /// The field of [`FailoverRecord::wait`], which Patroni ignores.
 const WAIT: &str = "wait";
 
+/// The field of [`FailoverRecord::drop_logical_slots`], which Patroni ignores.
+const DROP_SLOTS: &str = "drop_logical_slots";
+
+/// The options of a request, as in the fields of [`FailoverRecord`] with the same names.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RequestOptions {
+    /// See [`FailoverRecord::now`].
+    pub now: bool,
+    /// See [`FailoverRecord::wait`].
+    pub wait: bool,
+    /// See [`FailoverRecord::drop_logical_slots`].
+    pub drop_logical_slots: bool,
+}
+
 /// `/failover`: a switchover when it names a leader, else a failover.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailoverRecord {
@@ -34,6 +48,9 @@ pub struct FailoverRecord {
     /// The caller has no time limit, so the preparation has none.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub wait: bool,
+    /// The switchover proceeds even if the candidate lacks logical slots.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub drop_logical_slots: bool,
     /// The key's revision, for compare-and-set.
     pub modified: Revision,
 }
@@ -56,6 +73,7 @@ impl FailoverRecord {
         let flag = |key: &str| fields.as_ref().ok()?.get(key)?.as_bool();
         let (old_primary_is_down, now) = (flag(OVERRIDE) == Some(true), flag(NOW) == Some(true));
         let wait = flag(WAIT) == Some(true);
+        let drop_logical_slots = flag(DROP_SLOTS) == Some(true);
         let (leader, candidate, scheduled) = match fields {
             Ok(map) => (
                 text(&map, "leader"),
@@ -87,6 +105,7 @@ impl FailoverRecord {
             old_primary_is_down,
             now,
             wait,
+            drop_logical_slots,
             modified,
         }))
     }
@@ -97,16 +116,15 @@ impl FailoverRecord {
         candidate: Option<&MemberName>,
         scheduled_at: Option<&str>,
     ) -> String {
-        Self::value_with(leader, candidate, scheduled_at, false, false)
+        Self::value_with(leader, candidate, scheduled_at, RequestOptions::default())
     }
 
-    /// Like [`Self::value`], with the fields [`Self::now`] and [`Self::wait`].
+    /// Like [`Self::value`], with options.
     pub fn value_with(
         leader: Option<&MemberName>,
         candidate: Option<&MemberName>,
         scheduled_at: Option<&str>,
-        now: bool,
-        wait: bool,
+        options: RequestOptions,
     ) -> String {
         let mut map = Map::new();
         if let Some(leader) = leader {
@@ -118,11 +136,14 @@ impl FailoverRecord {
         if let Some(at) = scheduled_at {
             map.insert("scheduled_at".into(), json!(at));
         }
-        if now {
+        if options.now {
             map.insert(NOW.into(), json!(true));
         }
-        if wait && leader.is_some() {
+        if options.wait && leader.is_some() {
             map.insert(WAIT.into(), json!(true));
+        }
+        if options.drop_logical_slots && leader.is_some() {
+            map.insert(DROP_SLOTS.into(), json!(true));
         }
         Value::Object(map).to_string()
     }

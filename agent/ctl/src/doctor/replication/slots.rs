@@ -15,11 +15,24 @@ const SLOT_BYTES_MAX: u64 = 1 << 30;
 /// Checks the slots of all members.
 pub fn slots(patient: &Patient<'_>, notes: &mut Notes) {
     let received = patient.slots();
+    let listed = patient.cluster.view.status.logical_slots.as_ref();
+    for (name, record) in listed.into_iter().flatten() {
+        if let Some(gap) = record.gap(name) {
+            notes.fail(CHECK, gap);
+        }
+    }
+    let is_lost = |name: &str| {
+        listed
+            .and_then(|all| all.get(name))
+            .is_some_and(|record| record.is_lost())
+    };
     for (member, slots) in received.members {
         let leads = patient.cluster.leader() == Some(member);
         for slot in slots {
             retained_wal(member, slot, notes);
-            if slot.belongs_to(Owner::Unknown) {
+            if slot.logical && !leads && slot.is_usable() && is_lost(&slot.name) {
+                last_copy(member, slot, notes);
+            } else if slot.belongs_to(Owner::Unknown) && !is_lost(&slot.name) {
                 unknown(member, slot, leads, notes);
             }
         }
@@ -49,6 +62,17 @@ fn retained_wal(member: &MemberName, slot: &Slot, notes: &mut Notes) {
             ),
         );
     }
+}
+
+fn last_copy(member: &MemberName, slot: &Slot, notes: &mut Notes) {
+    notes.warn(
+        CHECK,
+        format!(
+            "{member} still has a copy of the lost slot {}, until it has been unused for member_slots_ttl: \
+             after a switchover to {member}, the consumer can continue",
+            slot.name
+        ),
+    );
 }
 
 fn unknown(member: &MemberName, slot: &Slot, leads: bool, notes: &mut Notes) {

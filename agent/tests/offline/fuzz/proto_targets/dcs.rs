@@ -221,6 +221,7 @@ pub fn failover(input: &[u8]) -> Seen {
                 old_primary_is_down: false,
                 now: false,
                 wait: false,
+                drop_logical_slots: false,
                 ..record.clone()
             }))
         );

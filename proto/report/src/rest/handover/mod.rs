@@ -5,7 +5,7 @@ use super::requests::{Reply, Scheduled, schedule};
 use proto::config::{ClusterConfig, SyncMode};
 use proto::core::judge::{election, failsafe};
 use proto::core::seen::PeerAnswer;
-use proto::dcs::{ClusterView, FailoverRecord};
+use proto::dcs::{ClusterView, FailoverRecord, RequestOptions};
 use proto::ids::{MemberName, Revision};
 use proto::time::WallTime;
 use serde_json::{Map, Value};
@@ -68,6 +68,8 @@ pub struct HandoverRequest {
     pub now: bool,
     /// The caller waits for as long as the request makes progress.
     pub wait: bool,
+    /// The switchover proceeds even if the candidate lacks logical slots.
+    pub drop_logical_slots: bool,
 }
 
 impl HandoverRequest {
@@ -125,6 +127,7 @@ impl HandoverRequest {
             old_primary_is_down: kind == HandoverKind::Failover
                 && body.get("old_primary_is_down") == Some(&Value::Bool(true)),
             wait: body.get("wait") == Some(&Value::Bool(true)),
+            drop_logical_slots: body.get("drop_logical_slots") == Some(&Value::Bool(true)),
             now: body.get("now") == Some(&Value::Bool(true)),
         })
     }
@@ -138,8 +141,11 @@ impl HandoverRequest {
             self.leader.as_ref(),
             self.candidate.as_ref(),
             self.scheduled_at.as_deref(),
-            self.now,
-            self.wait && self.scheduled_at.is_none(),
+            RequestOptions {
+                now: self.now,
+                wait: self.wait && self.scheduled_at.is_none(),
+                drop_logical_slots: self.drop_logical_slots,
+            },
         )
     }
 

@@ -5,15 +5,19 @@
 //! that the others need. Slots that are unused on this member are advanced to the positions that
 //! the leader publishes.
 
+mod lasting;
 mod owner;
 mod plan;
+mod restart;
 mod status;
 mod synchronized;
 mod unknown;
 
+pub use lasting::{adopted, copies, lost_with, status_records};
 pub use owner::{Owner, owner};
 pub use plan::{SlotPlan, plan, to_copy};
-pub use status::{has_unpublished, status_slots};
+pub use restart::{Absence, absence};
+pub use status::{failsafe_slots, has_unpublished, status_slots};
 pub use synchronized::synchronized_standby_slots;
 pub use unknown::Review;
 
@@ -142,6 +146,7 @@ pub fn wanted(input: &SlotInput<'_>) -> WantedSlots {
     let own = input.me.slot_name();
     if !input.tags.never_leads() || input.leads() {
         permanent_slots(input, &own, &mut wanted);
+        lasting::want(input, &mut wanted);
         let keeps = !input.config.member_slots_ttl.is_zero();
         for name in input
             .view
@@ -253,7 +258,10 @@ fn permanent_slots(input: &SlotInput<'_>, own: &str, wanted: &mut WantedSlots) {
             }
             PermanentSlot::Logical { database, plugin } => {
                 // If the names collide, a member's slot takes precedence over a permanent slot: see `names::clashes`.
-                if wanted.slots.contains_key(name) || !can_decode {
+                if wanted.slots.contains_key(name)
+                    || !can_decode
+                    || lasting::is_orphaned(input, name)
+                {
                     continue;
                 }
                 let (database, plugin) = (database.clone(), plugin.clone());

@@ -1,7 +1,7 @@
 //! Who is responsible for a slot that exists.
 
-use super::SlotInput;
-use crate::config::SlotMatcher;
+use super::{SlotInput, lasting};
+use crate::config::{ClusterConfig, SlotMatcher};
 use crate::core::seen::SlotRow;
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Owner {
-    /// The agents: the slot belongs to a member, or is declared in `slots`.
+    /// The agents: the slot belongs to a member, is declared in `slots`, or is a logical slot of the leader.
     Cluster,
     /// The operator: the slot matches `ignore_slots`, or `use_slots` is off.
     Operator,
@@ -23,11 +23,17 @@ pub enum Owner {
 pub fn owner(input: &SlotInput<'_>, row: &SlotRow) -> Owner {
     let SlotInput { view, config, .. } = *input;
     let name = row.name.as_str();
-    if row.failover || row.synced || row.temporary || is_internal(name) {
+    if is_postgresqls(row) {
         return Owner::Postgresql;
     }
-    if config.ignore_slots.iter().any(|m| is_ignored(m, row)) {
+    if is_ignored(config, row) {
         return Owner::Operator;
+    }
+    if config.use_slots && row.logical && lasting::is_orphaned(input, name) {
+        return Owner::Unknown;
+    }
+    if lasting::is_managed(input, row) {
+        return Owner::Cluster;
     }
     let declared = config.slots.iter().any(|(slot, _)| slot == name);
     let published = view.members.keys().any(|known| known.slot_name() == name)
@@ -39,6 +45,19 @@ pub fn owner(input: &SlotInput<'_>, row: &SlotRow) -> Owner {
         (true, _, _) | (false, false, true) => Owner::Cluster,
         (false, _, _) => Owner::Operator,
     }
+}
+
+/// Whether PostgreSQL creates, synchronizes or drops this slot by itself.
+pub(super) fn is_postgresqls(row: &SlotRow) -> bool {
+    row.failover || row.synced || row.temporary || is_internal(&row.name)
+}
+
+/// Whether the slot matches `ignore_slots`.
+pub(super) fn is_ignored(config: &ClusterConfig, row: &SlotRow) -> bool {
+    config
+        .ignore_slots
+        .iter()
+        .any(|matcher| matches(matcher, row))
 }
 
 /// Whether PostgreSQL has generated this name. The prefix is not enough: the member `pg-1` has the slot `pg_1`.
@@ -55,7 +74,7 @@ fn is_internal(name: &str) -> bool {
     }
 }
 
-fn is_ignored(matcher: &SlotMatcher, row: &SlotRow) -> bool {
+fn matches(matcher: &SlotMatcher, row: &SlotRow) -> bool {
     let kind = if row.logical { "logical" } else { "physical" };
     let fits = |wanted: &Option<String>, actual: Option<&str>| {
         wanted.as_deref().is_none_or(|w| Some(w) == actual)

@@ -1,6 +1,6 @@
 //! Turns the wanted slots into operations that create, advance and drop slots.
 
-use super::{Owner, SlotInput, SlotKind, Use, WantedSlot, owner, wanted};
+use super::{Owner, SlotInput, SlotKind, Use, WantedSlot, lasting, owner, wanted};
 use crate::core::seen::SlotRow;
 use crate::wal::Lsn;
 use serde::{Deserialize, Serialize};
@@ -67,6 +67,10 @@ pub fn plan(input: &SlotInput<'_>) -> SlotPlan {
 /// to [`SlotHistory::review`](crate::core::seen::SlotHistory::review).
 fn may_go(input: &SlotInput<'_>, row: &SlotRow) -> bool {
     owner(input, row) == Owner::Cluster
+        || lasting::is_dropped_copy(input, row)
+        || (row.lost
+            && owner(input, row) == Owner::Unknown
+            && lasting::is_orphaned(input, &row.name))
         || (input.config.use_slots && blocks_synchronisation(input, row))
 }
 
@@ -133,11 +137,15 @@ fn keep(input: &SlotInput<'_>, row: &SlotRow, want: &WantedSlot, plan: &mut Slot
 fn create(input: &SlotInput<'_>, name: &str, want: &WantedSlot, plan: &mut SlotPlan) {
     match &want.kind {
         SlotKind::Physical => plan.create_physical.push(name.to_owned()),
-        SlotKind::Logical { database, plugin } if !input.sample.in_recovery => {
+        SlotKind::Logical { database, plugin }
+            if !input.sample.in_recovery
+                && !lasting::has_existed(input.view, name, database, plugin) =>
+        {
             plan.create_logical
                 .push((name.to_owned(), database.clone(), plugin.clone()));
         }
-        // A standby copies logical slots from the leader instead of creating them: see [`to_copy`].
+        // A standby copies logical slots from the leader instead of creating them: see [`to_copy`]. A lost
+        // slot is left to the operator.
         SlotKind::Logical { .. } => {}
     }
 }
@@ -153,6 +161,6 @@ pub fn to_copy(input: &SlotInput<'_>) -> Vec<String> {
     wanted
         .filter(|(_, want)| matches!(want.kind, SlotKind::Logical { .. }))
         .map(|(name, _)| name)
-        .filter(|name| lacks(name) && input.view.status.slots.contains_key(name))
+        .filter(|name| lacks(name) && lasting::is_on_the_leader(input.view, name))
         .collect()
 }

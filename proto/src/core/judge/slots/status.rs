@@ -1,10 +1,10 @@
 //! What the leader publishes about slots in `/status`.
 
-use super::{SlotInput, SlotKind, wanted};
+use super::{SlotInput, SlotKind, lasting, wanted};
 use crate::config::{ClusterConfig, Tags};
-use crate::core::judge::lag;
+use crate::core::judge::{lag, protocol};
 use crate::core::seen::SlotMemory;
-use crate::dcs::ClusterView;
+use crate::dcs::{ClusterView, SlotFate};
 use crate::ids::MemberName;
 use crate::time::MonoTime;
 use std::collections::BTreeMap;
@@ -71,6 +71,8 @@ pub fn status_slots(input: &SlotInput<'_>) -> BTreeMap<String, u64> {
         .filter_map(|row| {
             let lsn = match ours.get(&row.name)?.kind {
                 SlotKind::Physical => row.restart_lsn,
+                // Patroni and version 0.5.0 would drop an undeclared slot that is listed here.
+                SlotKind::Logical { .. } if !permanent(&row.name) => return None,
                 SlotKind::Logical { .. } => row.confirmed_flush_lsn,
             };
             Some((row.name.clone(), lsn.some()?.0))
@@ -82,14 +84,27 @@ pub fn status_slots(input: &SlotInput<'_>) -> BTreeMap<String, u64> {
     slots
 }
 
-/// Whether the leader has a logical slot to publish that `/status` lacks.
+/// The positions for a failsafe request, with which the standbys advance their slots while etcd is down.
+pub fn failsafe_slots(input: &SlotInput<'_>) -> BTreeMap<String, u64> {
+    let mut slots = status_slots(input);
+    let logical = lasting::status_records(input).filter(|_| protocol::all_ours(input.view));
+    let kept = logical
+        .into_iter()
+        .flatten()
+        .filter(|(_, record)| record.fate == SlotFate::Kept);
+    slots.extend(kept.map(|(name, record)| (name, record.confirmed.0)));
+    slots
+}
+
+/// Whether a logical slot has appeared, been dropped or been lost, and `/status` does not say so yet.
 pub fn has_unpublished(input: &SlotInput<'_>) -> bool {
     let published = &input.view.status.slots;
     let mut rows = input.sample.slots.iter();
-    rows.any(|row| {
-        row.logical
-            && !published.contains_key(&row.name)
-            && input.config.slots.iter().any(|(slot, _)| *slot == row.name)
-            && status_slots(input).contains_key(&row.name)
-    })
+    lasting::has_news(input)
+        || rows.any(|row| {
+            row.logical
+                && !published.contains_key(&row.name)
+                && input.config.slots.iter().any(|(slot, _)| *slot == row.name)
+                && status_slots(input).contains_key(&row.name)
+        })
 }

@@ -1,7 +1,7 @@
 //! Replication slots that are in neither `slots` nor `ignore_slots` (guarantee S15). A consumer may
 //! disconnect at any time, so a slot that is unused at one moment may still be needed.
 
-use super::{Owner, SlotInput, owner};
+use super::{Owner, SlotInput, lasting, owner};
 use crate::core::seen::{SlotHistory, SlotRow, SlotUse};
 use crate::time::MonoTime;
 use std::time::Duration;
@@ -31,13 +31,17 @@ impl SlotHistory {
             match owner(input, row) {
                 Owner::Operator | Owner::Postgresql => continue,
                 Owner::Cluster => {
+                    let declared = input.config.slots.iter().any(|(name, _)| *name == row.name);
                     state = SlotUse {
-                        managed: true,
+                        // An undeclared logical slot must outlive a `/status` that etcd has lost.
+                        managed: !row.logical || declared,
                         ..SlotUse::default()
                     };
                 }
                 // The slot's member key has expired, or the operator has removed the slot from `slots`.
-                Owner::Unknown if state.managed && !row.active => {
+                Owner::Unknown
+                    if state.managed && !row.active && !lasting::is_orphaned(input, &row.name) =>
+                {
                     review.drop.push(row.name.clone());
                 }
                 Owner::Unknown => watch(input, row, &mut state, now, &mut review),

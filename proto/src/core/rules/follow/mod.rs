@@ -1,6 +1,6 @@
 //! Rules for a running server while another member is the leader.
 
-mod logical_slots;
+pub(super) mod logical_slots;
 mod quorum_failover;
 mod suspicion;
 mod switchover;

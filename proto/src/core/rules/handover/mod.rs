@@ -15,6 +15,7 @@ mod catch_up;
 mod checkpoint;
 mod choice;
 mod kill;
+mod logical_slots;
 mod stream;
 
 pub use checkpoint::is_running as runs_checkpoint;
@@ -274,7 +275,7 @@ fn choose_and_stop(cx: &mut Context, record: &FailoverRecord) -> Option<Reason> 
         Err(nobody) => return Some(refuse(cx, record, nobody.refusal())),
     };
     match stream::of_candidate(cx, record, (&round, &request), candidate) {
-        Stream::Ready(candidate) => Some(with_voters(cx, record, &round, &candidate)),
+        Stream::Ready(candidate) => Some(with_slots(cx, record, (&round, &request), candidate)),
         Stream::Awaited(what) => Some(Reason::HandoverPreparing { what }),
         Stream::Missing(why) => Some(refuse(cx, record, why)),
     }
@@ -283,6 +284,20 @@ fn choose_and_stop(cx: &mut Context, record: &FailoverRecord) -> Option<Reason> 
 fn asking() -> Reason {
     Reason::HandoverPreparing {
         what: "checking which members can take over".into(),
+    }
+}
+
+/// Continues with a candidate that has the logical slots.
+fn with_slots(
+    cx: &mut Context,
+    record: &FailoverRecord,
+    (round, request): (&peers::Round, &successor::Request),
+    chosen: MemberName,
+) -> Reason {
+    match logical_slots::keeper(cx, record, (round, request), chosen) {
+        Ok(candidate) => with_voters(cx, record, round, &candidate),
+        Err(_) if record.candidate.is_none() && !round.is_complete() => asking(),
+        Err(why) => refuse(cx, record, why),
     }
 }
 

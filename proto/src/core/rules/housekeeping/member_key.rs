@@ -2,7 +2,7 @@
 
 use crate::core::decision::Action;
 use crate::core::judge::tenure::Lock;
-use crate::core::judge::{defaults, lag, protocol};
+use crate::core::judge::{defaults, lag, protocol, slots};
 use crate::core::rules::context::Context;
 use crate::core::rules::steps::standing;
 use crate::core::seen::{DataDir, Job, SqlSample, Task};
@@ -72,7 +72,10 @@ fn member_record(cx: &Context) -> MemberRecord {
     let mut tags = cx.settings.tags.published();
     // Publish `nosync` only while PostgreSQL runs. A stopped member cannot be synchronous, and shows its configured
     // tags.
-    if cx.memory.leaving_sync.is_some() && cx.alive() {
+    let copies = (cx.seen.job.as_ref()).is_some_and(|j| matches!(j.job, Job::CopySlots { .. }));
+    let makes_way = cx.memory.logical_slots.makes_way(cx.seen.now)
+        || (copies && cx.settings.cluster.is_synchronous());
+    if (cx.memory.leaving_sync.is_some() && cx.alive()) || makes_way {
         tags.insert("nosync".into(), Value::Bool(true));
         tags.insert("sync_priority".into(), json!(0));
     }
@@ -111,6 +114,10 @@ fn member_record(cx: &Context) -> MemberRecord {
         pause: cx.paused(),
         choices: defaults::own_choices(cx.seen, cx.settings),
         capabilities: Some(protocol::capabilities()),
+        logical_slots: cx
+            .view()
+            .zip(sample)
+            .and_then(|(view, sample)| slots::copies(view, &cx.settings.cluster, sample)),
         trouble: cx.memory.trouble,
         rewinding: (cx.seen.job.as_ref()).is_some_and(|j| matches!(j.job, Job::Rewind { .. })),
     }

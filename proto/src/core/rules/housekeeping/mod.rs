@@ -298,8 +298,10 @@ fn status(cx: &mut Context, sample: &SqlSample) {
         confirmed,
         slots: slots::status_slots(&cx.slot_input(view, sample)),
         retain_slots,
+        logical_slots: slots::status_records(&cx.slot_input(view, sample)),
     };
     if wanted != view.status {
+        own_slots::log_gaps(cx, &view.status, &wanted);
         cx.memory.housekeeping.status_written = Some(cx.seen.now);
         cx.write(
             Task::Status,

@@ -5,6 +5,7 @@ use crate::core::judge::slots;
 use crate::core::judge::slots::SlotPlan;
 use crate::core::rules::context::Context;
 use crate::core::seen::Task;
+use crate::dcs::StatusRecord;
 use std::time::Duration;
 
 pub fn look_after(cx: &mut Context) {
@@ -65,6 +66,17 @@ pub fn move_without_etcd(cx: &mut Context) {
         ..SlotPlan::default()
     };
     order_slots(cx, moves);
+}
+
+/// Logs the logical slots that the `next` `/status` is the first to call lost.
+pub fn log_gaps(cx: &mut Context, before: &StatusRecord, next: &StatusRecord) {
+    for (name, record) in next.logical_slots.iter().flatten() {
+        let known = before.logical_slots.as_ref().and_then(|all| all.get(name));
+        let is_new = known.is_none_or(|known| known.fate != record.fate);
+        if let Some(gap) = record.gap(name).filter(|_| is_new) {
+            cx.log(LogLevel::Error, gap);
+        }
+    }
 }
 
 fn order_slots(cx: &mut Context, plan: SlotPlan) {

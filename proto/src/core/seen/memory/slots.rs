@@ -14,6 +14,9 @@ const PAUSE: Duration = Duration::from_secs(30);
 /// The delay is reset after this long without a copy.
 const FORGET: Duration = Duration::from_secs(3600);
 
+/// `nosync` is withdrawn after this long, if another rule has taken over and the copy is no longer considered.
+const MAKES_WAY_FOR: Duration = Duration::from_secs(2);
+
 /// Logical slots that a standby copies from the leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -27,6 +30,18 @@ pub struct LogicalSlots {
     /// The earliest time of the next copy, which may need a restart.
     #[serde(rename = "no_slot_copy_before")]
     no_copy_before: Option<MonoTime>,
+    /// Since when this standby publishes `nosync` in order to restart, and until when unless that is renewed.
+    #[serde(
+        rename = "slot_copy_makes_way",
+        skip_serializing_if = "Option::is_none"
+    )]
+    making_way: Option<(MonoTime, MonoTime)>,
+    /// The log says that this standby is not restarted, because commits need it.
+    #[serde(
+        rename = "slot_copy_warned",
+        skip_serializing_if = "std::ops::Not::not"
+    )]
+    warned: bool,
 }
 
 impl LogicalSlots {
@@ -42,7 +57,32 @@ impl LogicalSlots {
 
     /// This standby has no slot to copy.
     pub fn found_complete(&mut self) {
-        self.missing_since = None;
+        self.start_over();
+        self.warned = false;
+    }
+
+    /// This standby cannot restart now. When it can, it waits for its turn again.
+    pub fn start_over(&mut self) {
+        (self.missing_since, self.making_way) = (None, None);
+    }
+
+    /// Commits need this standby. Returns whether that is yet to be logged.
+    pub fn found_needed(&mut self) -> bool {
+        self.start_over();
+        !std::mem::replace(&mut self.warned, true)
+    }
+
+    /// This standby asks the leader to take it out of `/sync`. Returns for how long it has been asking.
+    pub fn make_way(&mut self, now: MonoTime) -> Duration {
+        let asking = self.making_way.filter(|_| self.makes_way(now));
+        let since = asking.map_or(now, |(since, _)| since);
+        self.making_way = Some((since, now + MAKES_WAY_FOR));
+        now.since(since)
+    }
+
+    /// Whether this standby asks the leader to take it out of `/sync`.
+    pub fn makes_way(&self, now: MonoTime) -> bool {
+        self.making_way.is_some_and(|(_, until)| now < until)
     }
 
     /// Starts the delay after a copy, whatever its result.
@@ -51,6 +91,7 @@ impl LogicalSlots {
             Some(at) if now.since(at) < FORGET => self.copies,
             _ => 0,
         };
+        self.making_way = None;
         self.copies = copies.saturating_add(1);
         self.no_copy_before = Some(now + PAUSE * (1 << copies.min(6)));
     }

@@ -61,6 +61,7 @@ fn switchover(leader: &str, candidate: Option<&str>) -> FailoverRecord {
         old_primary_is_down: false,
         now: false,
         wait: false,
+        drop_logical_slots: false,
         leader: Some(leader.into()),
         candidate: candidate.map(Into::into),
         scheduled_at: None,
@@ -352,6 +353,7 @@ fn a_future_switchover_prefers_its_candidate_as_long_as_it_answers() {
                 old_primary_is_down: false,
                 now: false,
                 wait: false,
+                drop_logical_slots: false,
                 leader: Some("A".into()),
                 candidate: Some("C".into()),
                 scheduled_at: Some(Schedule {
@@ -416,6 +418,7 @@ fn a_switchover_needs_a_synchronous_member() {
                 old_primary_is_down: false,
                 now: false,
                 wait: false,
+                drop_logical_slots: false,
                 leader: Some("A".into()),
                 candidate: Some("C".into()),
                 scheduled_at: None,

@@ -59,24 +59,17 @@ fn each_use_or_gap_in_the_observation_starts_the_time_again() {
 }
 
 #[test]
-fn an_unknown_logical_slot_on_the_leader_is_logged_once_and_never_dropped() {
+fn an_undeclared_logical_slot_on_the_leader_is_never_dropped() {
     let (mut node, mut history) = (node("pg1"), SlotHistory::default());
     node.row(SlotRow {
         active: true,
         ..logical("cdc", 5)
     });
-    let warnings = at(&node, &mut history, 0).warnings;
-    assert!(warnings.concat().contains("does not survive a failover"));
-    assert_eq!(at(&node, &mut history, 1), Review::default());
+    assert_eq!(at(&node, &mut history, 0), Review::default());
     node.sample.slots[0].active = false;
-    assert_eq!(at(&node, &mut history, 2), Review::default());
-    assert!(
-        at(&node, &mut history, 62)
-            .warnings
-            .concat()
-            .contains("retains WAL")
-    );
-    assert_eq!(at(&node, &mut history, YEAR), Review::default());
+    for second in [2, 62, YEAR] {
+        assert_eq!(at(&node, &mut history, second), Review::default());
+    }
 }
 
 #[test]
@@ -135,6 +128,7 @@ fn an_invalidated_slot_is_not_published_and_a_new_one_is_due() {
     assert!(node.ask(has_unpublished));
     node.sample.slots[0].lost = true;
     assert!(!node.ask(status_slots).contains_key("lg"));
+    node.view.status.logical_slots = node.ask(status_records);
     assert!(!node.ask(has_unpublished));
 }
 

@@ -75,7 +75,7 @@ pub(super) fn request(cx: &mut Context, tenure: &Tenure) {
     if since_last >= pause && cx.may(Task::AskFailsafe) && !peers.is_empty() {
         // Send the slot positions that `/status` would hold, so that the standbys can advance their slots.
         let slots = match cx.sample() {
-            Some(sample) => slots::status_slots(&cx.slot_input(view, sample)),
+            Some(sample) => slots::failsafe_slots(&cx.slot_input(view, sample)),
             None => BTreeMap::new(),
         };
         cx.memory.leading.request_grants(terms.length);
