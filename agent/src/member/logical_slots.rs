@@ -13,7 +13,7 @@ impl Member {
         let Some(view) = &self.observation.dcs.view else {
             return;
         };
-        let adopted = adopted(view, cluster);
+        let adopted = adopted(view, cluster, (&self.settings.me, &self.settings.tags));
         let wanted = cluster.slots.iter().chain(&adopted);
         if self.cluster.borrow().slots.iter().eq(wanted) {
             return;
@@ -28,7 +28,11 @@ impl Member {
     pub(super) fn with_logical_slots(&self, cluster: &ClusterConfig) -> ClusterConfig {
         let mut with = cluster.clone();
         if let Some(view) = &self.observation.dcs.view {
-            with.slots.extend(adopted(view, cluster));
+            with.slots.extend(adopted(
+                view,
+                cluster,
+                (&self.settings.me, &self.settings.tags),
+            ));
         }
         with
     }

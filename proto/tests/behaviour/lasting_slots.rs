@@ -347,3 +347,23 @@ fn the_leader_chooses_the_standby_that_has_the_slot_and_keeps_the_permission() {
         .value_written_by(Task::Failover);
     assert_eq!(request["drop_logical_slots"], true);
 }
+
+#[test]
+fn a_standby_that_is_never_promoted_needs_feedback_only_for_a_cascade() {
+    let needs = |scene: Fixture, tags: Value| {
+        let view = scene
+            .lists_slot("kept", "node1")
+            .seen()
+            .dcs
+            .view
+            .expect("a view");
+        let (me, tags) = ("node2".into(), Tags(object(tags)));
+        !proto::core::judge::slots::adopted(&view, &ClusterConfig::parse(&Map::new()), (&me, &tags))
+            .is_empty()
+    };
+    let (plain, nofailover) = (node("node2", json!({})), json!({"nofailover": true}));
+    assert!(needs(plain.clone(), json!({})));
+    assert!(!needs(plain.clone(), nofailover.clone()));
+    let feeding = plain.standby_says("node3", json!({"tags": {"replicatefrom": "node2"}}));
+    assert!(needs(feeding, nofailover));
+}

@@ -6,9 +6,13 @@
 
 use super::owner::{is_ignored, is_postgresqls};
 use super::{SlotInput, SlotKind, Use, WantedSlot, WantedSlots};
-use crate::config::{ClusterConfig, PermanentSlot};
+use crate::config::{ClusterConfig, PermanentSlot, Tags};
+use crate::core::judge::cascade;
 use crate::core::seen::{SlotRow, SqlSample};
-use crate::dcs::{ClusterView, LogicalSlotRecord, LogicalSlotRecords, MemberRecord, SlotFate};
+use crate::dcs::{
+    ClusterView, LogicalSlotRecord, LogicalSlotRecords, MemberEntry, MemberRecord, SlotFate,
+};
+use crate::ids::MemberName;
 use crate::wal::Lsn;
 
 /// No more dropped slots than this stay in `/status`. A copy of another one is dropped like any unknown slot.
@@ -76,8 +80,19 @@ fn is_given_up(view: &ClusterView, row: &SlotRow) -> bool {
 }
 
 /// The undeclared slots that `/status` lists, as if they were declared. Lost ones count, because a standby may still
-/// have a copy.
-pub fn adopted(view: &ClusterView, config: &ClusterConfig) -> Vec<(String, PermanentSlot)> {
+/// have a copy. There are none for a member that is never promoted and feeds no standby: its `hot_standby_feedback` would hold
+/// back vacuum for nothing.
+pub fn adopted(
+    view: &ClusterView,
+    config: &ClusterConfig,
+    (me, tags): (&MemberName, &Tags),
+) -> Vec<(String, PermanentSlot)> {
+    let follows_us = |(name, entry): (&MemberName, &MemberEntry)| {
+        cascade::source(view, name, &Tags(entry.record.tags.clone())).as_ref() == Some(me)
+    };
+    if tags.never_leads() && !view.members.iter().any(follows_us) {
+        return Vec::new();
+    }
     let listed = records(view).filter(|(name, record)| {
         let row = row_of(name, &record.database, &record.plugin);
         record.fate != SlotFate::Dropped && is_adoptable(view, config, &row)
