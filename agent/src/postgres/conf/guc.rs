@@ -11,7 +11,7 @@ pub use super::units::{Setting, human, parse_bool, parse_int};
 
 use super::{ConfError, earlier, escape};
 use crate::postgres::context::{Checked, PgContext, ProgramError, SHORT_PROGRAM_LIMIT};
-use garden_config::RECOVERY;
+use garden_config::{RECOVERY, hidden};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -283,6 +283,7 @@ impl Checked {
             } else if is_writable(name) {
                 return true;
             } else {
+                let value = hidden::parameter(name, value.clone());
                 self.warnings.push(format!(
                     "Removing unexpected parameter={name} value={value} from the config"
                 ));
@@ -309,6 +310,11 @@ impl Checked {
             .cloned();
         let Some((key, old)) = key.and_then(|key| self.settings.remove_entry(&key)) else {
             return false;
+        };
+        // A misspelt name may be that of a command, with a key in it.
+        let old = match matches!(complaint, Complaint::Unknown(_)) || hidden::is_secret_name(&key) {
+            true => hidden::parameter(&key, old),
+            false => old,
         };
         let warning = match complaint {
             Complaint::Unknown(_) => {

@@ -94,7 +94,7 @@ async fn with_secrets() -> Result<Cluster> {
     let builder = Builder::from_environment()?.quick().members(1).etcds(1);
     let builder = builder.configure(|settings| {
         settings.dynamic = json!({"postgresql": {
-            "parameters": {"archive_command": format!("KEY={SECRET} true"), "app.jwt": SECRET},
+            "parameters": {"archive_command": format!("KEY={SECRET} true"), "app.jwt": SECRET, "archive_comand": SECRET},
             "pg_ident": [format!("map {SECRET} postgres")],
             "callbacks": {"on_start": format!("/bin/true '{SECRET}")},
         }});

@@ -169,7 +169,7 @@ fn credentials_in_the_dynamic_configuration_are_reported_as_ignored_and_exposed(
         "{found}"
     );
     assert!(
-        found.contains("GET /config") && !found.contains("s3"),
+        found.contains("in plain text") && !found.contains("s3"),
         "{found}"
     );
 }
