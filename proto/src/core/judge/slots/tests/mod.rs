@@ -241,7 +241,10 @@ fn a_standby_slot_is_not_made_in_a_primary_cluster() {
 
 #[test]
 fn missing_slots_are_created_on_the_primary_and_copied_to_standbys() {
-    let primary = node("pg1").plan();
+    let mut primary = node("pg1");
+    assert!(primary.plan().create_logical.is_empty(), "it has existed");
+    primary.view.status.slots.remove("lg");
+    let primary = primary.plan();
     assert_eq!(primary.create_physical, ["gone", "pg2", "pg3", "pg4", "pp"]);
     assert_eq!(
         primary.create_logical,
