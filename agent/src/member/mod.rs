@@ -265,7 +265,6 @@ impl Member {
             Event::Guardian(event) => self.guardian_event(event),
             Event::Postgres(event) => {
                 if let PgEvent::JobEnded(finished) = &event {
-                    self.learn_from_clone(finished);
                     self.store_dynamic_after(finished);
                     self.observation.note_files_after(&finished.job);
                 }

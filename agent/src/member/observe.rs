@@ -205,6 +205,7 @@ impl Member {
                 }
             }
             PgEvent::TaskEnded(task, result) => self.task_done(Done::plain(task, result)),
+            PgEvent::Cloned(source, _taken) => self.learn_from_clone(&source),
             PgEvent::Health(health) => self.observation.health = health,
             PgEvent::Lineage(lineage) => self.observation.lineage = Some(lineage),
             PgEvent::Waiting(found) => {

@@ -69,6 +69,7 @@ impl Member {
             postgres: attributed.map_or_else(|| Arc::clone(&plain.postgres), Arc::new),
             foreign_senders: senders::barred(known),
             unconfirmed,
+            newer_settings: self.past.newer.clone(),
             view: last_view.clone().filter(|_| current.is_some()),
             last_view,
             dcs_last_seen: self.last_seen,

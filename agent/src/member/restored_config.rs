@@ -6,11 +6,9 @@
 use super::Member;
 use super::settings::meaning;
 use crate::postgres::pgdata::config_versions::{
-    Age, PREVIOUS_FILE, VERSIONS_FILE, Version, Versions, save,
+    Age, Cloned, PREVIOUS_FILE, VERSIONS_FILE, Version, Versions, save,
 };
-use crate::postgres::pgdata::read_dynamic;
 use garden_config::accepted::{accepted, not_applied};
-use proto::core::seen::{Finished, Job, JobEnd};
 use proto::dcs::ConfigRecord;
 use serde::Serialize;
 use serde_json::{Map, Value};
@@ -23,6 +21,8 @@ pub(super) struct Past {
     versions: watch::Sender<Versions>,
     /// The key as it was last examined.
     last_read: ConfigRecord,
+    /// The keys in which the settings in force are newer than that.
+    pub(super) newer: Vec<String>,
 }
 
 impl Past {
@@ -40,6 +40,7 @@ impl Past {
         Self {
             versions,
             last_read: ConfigRecord::Absent,
+            newer: Vec::new(),
         }
     }
 }
@@ -59,13 +60,17 @@ impl Member {
             return;
         };
         self.past.last_read = view.config.clone();
+        self.past.newer.clear();
         let was_outdated = self.observation.dcs.outdated_config.take().is_some();
         let Some((document, modified)) = view.config.document().zip(view.config.modified()) else {
             return;
         };
         let version = Version::of(modified, document);
         let age = self.past.versions.borrow().age(version);
-        let keys = not_applied(document, &self.settings.dynamic);
+        let keys = match age == Age::Current && !was_outdated {
+            true => Vec::new(),
+            false => not_applied(document, &self.settings.dynamic),
+        };
         if age == Age::Superseded && !keys.is_empty() {
             tracing::warn!(
                 "etcd has an older dynamic configuration, as after a restore from a backup. The newer one stays in \
@@ -73,6 +78,7 @@ impl Member {
                 keys.join(", ")
             );
             self.observation.dcs.outdated_config = Some(modified);
+            self.past.newer = keys;
             return;
         }
         // An edit of the older document cannot be told from a deliberate return to it. A pause belongs to every restore.
@@ -91,33 +97,24 @@ impl Member {
             .send_modify(|versions| versions.note(version, &self.settings.dynamic));
     }
 
-    /// Takes over what the source of a clone knows: the last accepted values, and the earlier versions of `/config`. The
-    /// loop reads these two small files itself, because the server is started next, and the disk has just worked.
-    pub(super) fn learn_from_clone(&mut self, finished: &Finished) {
-        let is_clone = matches!(finished.job, Job::Clone { .. } | Job::Reinitialize { .. });
-        if !is_clone || !matches!(finished.end, JobEnd::Done) {
-            return;
-        }
-        let dir = self.context.data_dir();
-        let (stored, cloned) = (self.past.last_read.clone(), read_dynamic(&dir));
-        let (Some((document, modified)), Some(cloned), None) = (
-            stored.document().zip(stored.modified()),
-            cloned,
-            self.observation.dcs.outdated_config,
-        ) else {
+    /// Takes over what the source of a clone knows: the last accepted values, and the earlier versions of `/config`.
+    pub(super) fn learn_from_clone(&mut self, source: &Cloned) {
+        let stored = self.past.last_read.clone();
+        let is_outdated = self.observation.dcs.outdated_config.is_some();
+        let current = stored.document().zip(stored.modified());
+        let Some((document, modified)) = current.filter(|_| !is_outdated) else {
             return;
         };
         // Without a stored configuration, this member's earlier values are only those of `bootstrap.dcs`.
-        let (usable, _) = accepted(document, &cloned);
+        let (usable, _) = accepted(document, &source.dynamic);
         if self.observation.no_stored_config
             && usable != self.settings.dynamic
             && let Ok(meaning) = meaning(&self.local, &usable, self.settings.conf_generation + 1)
         {
             self.apply(meaning, false);
         }
-        let source = Versions::read(&dir, &cloned).unwrap_or_default();
         self.past.versions.send_modify(|versions| {
-            versions.inherit(&source);
+            versions.inherit(&source.versions);
             versions.note(Version::of(modified, document), &self.settings.dynamic);
         });
     }

@@ -85,18 +85,12 @@ pub(super) async fn of_member(shared: &Shared, published: &Published) -> MemberR
         archive_gap: postgres.archiving.gap(),
         left_out: unless_empty(&guc::left_out(postgres)),
         invalid_values: unless_empty(&guc::invalid_values(postgres)),
-        not_applied: not_applied(published),
+        not_applied: unless_empty(&published.newer_settings),
         copied_bytes: postgres.copied.bytes(),
         lost: Some(postgres.lost.public()),
         progress: postgres.progress.progress(),
         unreadable: Vec::new(),
     }
-}
-
-fn not_applied(published: &Published) -> Option<Vec<String>> {
-    let stored = published.view.as_ref()?.config.document()?;
-    let keys = garden_config::accepted::not_applied(stored, &published.settings.dynamic);
-    unless_empty(&keys)
 }
 
 fn unless_empty(names: &[String]) -> Option<Vec<String>> {

@@ -20,9 +20,9 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) -> Vec<String> {
         }
         if let Some(keys) = &report.not_applied {
             let text = format!(
-                "{name} does not apply /config, which differs in {}. If etcd was restored from a backup, this member has \
-                 the newer settings: run `gardenctl edit-config --replace` with patroni.dynamic.json from its data \
-                 directory. Otherwise see its log",
+                "{name} does not apply /config, which comes from a backup of etcd and differs in {}. Unless a leader writes \
+                 the newer settings back, run `gardenctl edit-config --replace` with patroni.dynamic.json from the data \
+                 directory of {name}",
                 keys.join(", ")
             );
             notes.fail(CHECK, text);

@@ -20,7 +20,7 @@ use crate::postgres::context::chain;
 use crate::postgres::context::progress;
 use crate::postgres::pgdata::{self, DurableState, kept, places};
 use crate::postgres::shared::tool::Tool;
-use crate::postgres::shared::{JobCx, JobError};
+use crate::postgres::shared::{JobCx, JobError, event::PgEvent};
 use garden_config::{CustomMethod, PostgresConfig, ReplicaMethod};
 use garden_report::rest::progress::Kind;
 use proto::core::seen::{DataDir, Failure, JobEnd, LeftoverKind, Upstream};
@@ -35,6 +35,9 @@ const BASEBACKUP_TRIES: u32 = 2;
 
 /// The minimum interval between two measurements of the data directory's size.
 const COUNT_PAUSE: Duration = Duration::from_secs(1);
+
+/// How long the first start of a clone waits for the HA loop to take the cloned settings.
+const SETTINGS_LIMIT: Duration = Duration::from_secs(5);
 
 /// The pause between two attempts of `pg_basebackup`.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
@@ -190,6 +193,7 @@ async fn fill(
             Ok(()) => {
                 job.ctx().clashes.forget();
                 settle(job, cut_off).await?;
+                report_settings(job).await?;
                 job.ctx().progress.complete();
                 return start::standby(job, follow, config.postgresql.pg_ctl_timeout).await;
             }
@@ -201,6 +205,21 @@ async fn fill(
         }
     }
     Err(last)
+}
+
+/// Gives the HA loop the source's dynamic configuration, and waits until it has taken it. If `/config` has an invalid
+/// value, only that copy has the last accepted one, and a parameter such as `wal_level` is read only at the start.
+async fn report_settings(job: &JobCx) -> Result<(), JobError> {
+    let dir = job.ctx().data_dir();
+    let read = move || io::Result::Ok(pgdata::config_versions::Cloned::read(&dir));
+    if let Some(source) = job.blocking(read).await? {
+        let (taken, mut dropped) = tokio::sync::mpsc::channel(1);
+        let event = PgEvent::Cloned(Box::new(source), taken);
+        // Sending fails only while the agent is exiting. After a timeout, the values arrive as a pending restart.
+        let _ = job.shared.events.send(event).await;
+        let _ = tokio::time::timeout(SETTINGS_LIMIT, dropped.recv()).await;
+    }
+    Ok(())
 }
 
 /// Runs `copy`, and meanwhile measures the size of the data directory for the REST API.

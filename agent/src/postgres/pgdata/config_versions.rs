@@ -68,7 +68,8 @@ impl Versions {
 
     /// Makes `version` the last one.
     pub(crate) fn note(&mut self, version: Version, in_force: &Map<String, Value>) {
-        self.seen.retain(|seen| *seen != version);
+        // An etcd whose revision has gone back uses the later numbers again, even for the same documents.
+        self.seen.retain(|seen| seen.0 < version.0);
         self.seen.push(version);
         let surplus = self.seen.len().saturating_sub(VERSIONS_MAX);
         self.seen.drain(..surplus);
@@ -82,6 +83,21 @@ impl Versions {
             let earlier = source.seen.iter().take(at);
             self.seen = earlier.chain(&self.seen).copied().collect();
         }
+    }
+}
+
+/// What a clone contains of its source's dynamic configuration.
+#[derive(Clone, Debug)]
+pub struct Cloned {
+    pub(crate) dynamic: Map<String, Value>,
+    pub(crate) versions: Versions,
+}
+
+impl Cloned {
+    pub(crate) fn read(dir: &Path) -> Option<Self> {
+        let dynamic = super::read_dynamic(dir)?;
+        let versions = Versions::read(dir, &dynamic).unwrap_or_default();
+        Some(Self { dynamic, versions })
     }
 }
 
@@ -141,6 +157,13 @@ mod tests {
             let version = Version::of(Revision(revision), &ttl(seconds));
             assert_eq!(versions.age(version), age, "{revision}, {seconds}");
         }
+    }
+
+    #[test]
+    fn a_write_that_is_repeated_after_a_restore_is_current() {
+        let versions = seen(&[(10, 30), (20, 40), (15, 50)]);
+        let repeated = Version::of(Revision(20), &ttl(40));
+        assert_eq!(versions.age(repeated), Age::Current);
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! What the task that manages PostgreSQL reports to the HA loop.
 
+use crate::postgres::pgdata::config_versions::Cloned;
 use proto::core::seen::Finished;
 use proto::core::seen::Health;
 use proto::core::seen::Lineage;
@@ -35,6 +36,8 @@ pub enum PgEvent {
         /// Timeline, and the end of the shutdown checkpoint.
         end: (Timeline, Lsn),
     },
+    /// A clone has brought these settings. Its server is started when the sender has been dropped.
+    Cloned(Box<Cloned>, tokio::sync::mpsc::Sender<()>),
     /// A job ended.
     JobEnded(Finished),
     /// A short task ended.

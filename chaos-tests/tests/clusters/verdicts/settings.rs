@@ -89,7 +89,7 @@ fn every_writer_refuses_a_configuration_above_a_limit() {
         cluster.start_etcd().await?;
         member.start()?;
         cluster.settle(BOOTSTRAP_LIMIT).await?;
-        cluster.patch(json!({"a": "x".repeat(700_000)})).await?;
+        cluster.patch(json!({"a": "x".repeat(300_000)})).await?;
         let before = stored(&cluster).await?;
         let many = parameters(many_parameters(30_000).into());
         let deep = (0..40).fold(json!(1), |inner, _| json!({ "b": inner }));
@@ -143,8 +143,8 @@ fn no_stored_configuration_blocks_a_promotion() {
         odd.insert("app.a$b".into(), "1".into());
         odd.insert("log_line_prefix".into(), "x".repeat(200_000).into());
         for (leader, added, finding) in [
-            (1, many_parameters(30_000), "parameter limit"),
-            (0, odd, "log_line_prefix is invalid"),
+            (1, odd, "log_line_prefix is invalid"),
+            (0, many_parameters(30_000), "parameter limit"),
         ] {
             let mut document = good.clone();
             let section = document.pointer_mut("/postgresql/parameters");
@@ -152,8 +152,13 @@ fn no_stored_configuration_blocks_a_promotion() {
             section.extend(added);
             store(&cluster, &document).await?;
             let member = cluster.member(leader)?;
-            let switchover = ["switchover", "--force", "--candidate", member.name.as_str()];
-            cluster.ctl_ok(&switchover).await?;
+            if leader == 1 {
+                cluster
+                    .ctl_ok(&["switchover", "--force", "--candidate", "node2"])
+                    .await?;
+            } else {
+                cluster.member(1)?.lose()?;
+            }
             cluster.led_by(leader).await?;
             member.sql_until("SHOW work_mem", "5MB").await?;
             doctor_fails(&cluster, finding).await?;

@@ -137,7 +137,7 @@ report! {
     left_out: Vec<String> = "array",
     /// The configured parameters with an invalid value. Each keeps its last accepted value, if it had one.
     invalid_values: Vec<String> = "array",
-    /// The keys in which `/config` differs from the configuration in force, as after a restore of etcd.
+    /// The keys in which `/config` is older than the configuration in force, after a restore of etcd.
     not_applied: Vec<String> = "array",
     /// The bytes that the running clone has copied.
     copied_bytes: u64 = "integer",

@@ -90,6 +90,8 @@ pub struct Published {
     /// Failsafe mode keeps the primary running without etcd. This member is that primary, or has
     /// received its `POST /failsafe`.
     pub failsafe_active: bool,
+    /// The keys in which the settings in force are newer than a `/config` from a backup of etcd.
+    pub newer_settings: Vec<String>,
     /// A watchdog is required and unusable.
     pub watchdog_failed: bool,
     /// The guardian's self-test forbids this member to take the lock.
@@ -181,6 +183,7 @@ impl Published {
             unfit_for_reads: false,
             paused: false,
             failsafe_active: false,
+            newer_settings: Vec::new(),
             watchdog_failed: false,
             guardian_unfit: false,
             epoch: Epoch::default(),
