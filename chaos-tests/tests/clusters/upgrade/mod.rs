@@ -7,6 +7,7 @@ mod absent;
 mod defaults;
 mod interfaces;
 mod schedule;
+mod slots;
 mod space;
 mod stored;
 
