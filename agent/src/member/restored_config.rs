@@ -60,7 +60,7 @@ impl Member {
             return;
         };
         self.past.last_read = view.config.clone();
-        self.past.newer.clear();
+        let newer = std::mem::take(&mut self.past.newer);
         let was_outdated = self.observation.dcs.outdated_config.take().is_some();
         let Some((document, modified)) = view.config.document().zip(view.config.modified()) else {
             return;
@@ -82,7 +82,8 @@ impl Member {
             return;
         }
         // An edit of the older document cannot be told from a deliberate return to it. A pause belongs to every restore.
-        if (age == Age::Doubtful || was_outdated) && keys.iter().any(|key| key != "pause") {
+        let may_be_old = |key: &String| key != "pause" && (!was_outdated || newer.contains(key));
+        if keys.iter().any(may_be_old) {
             tracing::error!(
                 "the dynamic configuration in etcd may come from a backup, and is applied. The previous one is saved \
                  as {PREVIOUS_FILE} in the data directory. They differ in: {}",

@@ -9,6 +9,7 @@ use garden_config::{limits, rules};
 use garden_report::rest::json::to_text;
 use proto::dcs::txn::TxnOutcome;
 use proto::dcs::{ClusterView, Compare, ConfigRecord, Key, Op, Txn};
+use proto::ids::Revision;
 use serde_json::{Map, Value};
 use std::sync::Arc;
 
@@ -29,6 +30,14 @@ fn unconfirmed(code: u16, why: &str) -> Answer {
     Answer::page_because(code, format!("etcd has not confirmed the change: {why}"))
 }
 
+/// The settings in force, if the `/config` of this revision comes from a backup. Without a leader that writes them back,
+/// a pause or its end would otherwise confirm all the old settings.
+fn newer_than(shared: &Shared, modified: Revision) -> Option<Map<String, Value>> {
+    let published = shared.published();
+    let is_judged = published.last_view.as_ref()?.config.modified() == Some(modified);
+    (is_judged && !published.newer_settings.is_empty()).then(|| published.settings.dynamic.clone())
+}
+
 /// Merges the changes into the dynamic configuration in etcd. The result is stored only if the
 /// configuration was not changed concurrently.
 pub(super) async fn patch(State(shared): State<Arc<Shared>>, Body(mut changes): Body) -> Answer {
@@ -43,11 +52,14 @@ pub(super) async fn patch(State(shared): State<Arc<Shared>>, Body(mut changes): 
     else {
         return Answer::page_because(503, NOTHING_TO_MERGE_INTO);
     };
+    let newer = newer_than(&shared, modified);
+    let replaces = newer.is_some();
+    document = newer.unwrap_or(document);
     if let Err(why) = garden_config::hidden::keep(&document, &mut changes) {
         return Answer::text(400, why);
     }
     let before = document.clone();
-    if merge(&mut document, &changes) {
+    if merge(&mut document, &changes) || replaces {
         if let Some(why) = refusal(&before, &document) {
             return Answer::text(400, why);
         }

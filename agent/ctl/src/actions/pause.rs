@@ -2,7 +2,7 @@
 
 use super::old_primary::{possible_primary, release_lock};
 use crate::access::cluster::Cluster;
-use crate::access::session::Session;
+use crate::access::session::{QUESTION_LIMIT, Session};
 use crate::args::Resume;
 use crate::args::{DemoteCluster, Group, Pause, PromoteCluster};
 use crate::error::{CtlError, CtlResult, declined, says};
@@ -36,7 +36,7 @@ async fn set(session: &Session, args: Pause, wanted: bool, through_primary: bool
     let cluster = session
         .cluster_or(args.cluster_name.as_deref(), args.group)
         .await?;
-    if cluster.config.pause == wanted {
+    if cluster.config.pause == wanted && !has_newer_pause(session, &cluster).await {
         return nothing_to_do(wanted);
     }
     let (verb, done) = if wanted {
@@ -84,6 +84,22 @@ async fn set(session: &Session, args: Pause, wanted: bool, through_primary: bool
         }
     }
     unreachable(primary)
+}
+
+/// Whether a member keeps another `pause` than that of a restored etcd. Its key alone may merely lag behind a change.
+async fn has_newer_pause(session: &Session, cluster: &Cluster) -> bool {
+    let stored = cluster.config.pause;
+    if cluster.members().all(|(_, record)| record.pause == stored) {
+        return false;
+    }
+    let contacts = cluster.contacts();
+    let reports = session
+        .reports(&cluster.scope, &contacts, QUESTION_LIMIT)
+        .await;
+    let mut keys = reports
+        .values()
+        .flat_map(|report| report.not_applied.iter().flatten());
+    keys.any(|key| key == "pause")
 }
 
 fn nothing_to_do(paused: bool) -> CtlResult<()> {

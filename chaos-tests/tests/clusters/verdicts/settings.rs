@@ -238,3 +238,29 @@ fn a_restored_etcd_does_not_bring_back_old_settings() {
             .map(drop)
     });
 }
+
+#[test]
+fn resume_without_a_leader_keeps_the_settings_that_a_restored_etcd_lacks() {
+    cluster_test("restored_resume", async {
+        let cluster = prepared(2, json!({"work_mem": "5MB"}))?;
+        start(&cluster).await?;
+        Fault::FreezeEtcd.inject(&cluster)?;
+        copy(&cluster, "etcd1/data", "backup")?;
+        Fault::ThawEtcd.inject(&cluster)?;
+        cluster
+            .patch(parameters(json!({"work_mem": "6MB"})))
+            .await?;
+        cluster.ctl_ok(&["pause", "--wait"]).await?;
+        cluster.member(0)?.lose()?;
+        restore_etcd(&cluster).await?;
+        let is_paused = |member: &Value| member["pause"] == true;
+        cluster
+            .key_until("members/node2", "paused", is_paused)
+            .await?;
+        cluster.ctl_ok(&["resume", "--old-primary-is-down"]).await?;
+        let config = stored(&cluster).await?;
+        let work_mem = &config["postgresql"]["parameters"]["work_mem"];
+        ensure!(work_mem == "6MB" && config["pause"].is_null(), "{config}");
+        Ok(())
+    });
+}
