@@ -26,6 +26,8 @@ pub enum Choice {
     NoFailover,
     /// `recovery_min_apply_delay` is set.
     Delayed,
+    /// The tag `replicatefrom` may make the member stream from another standby.
+    Cascaded,
 }
 
 /// The choices of one member.
@@ -53,7 +55,9 @@ impl Choice {
     /// The choices that these tags express.
     pub fn of_tags(tags: &Tags) -> impl Iterator<Item = Self> + use<> {
         let confirms_nothing = (tags.nosync() || tags.nostream()).then_some(Self::NoSync);
-        (confirms_nothing.into_iter()).chain(tags.never_leads().then_some(Self::NoFailover))
+        (confirms_nothing.into_iter())
+            .chain(tags.never_leads().then_some(Self::NoFailover))
+            .chain(tags.replicatefrom().map(|_| Self::Cascaded))
     }
 
     /// Whether the choice concerns the commits of the whole cluster, rather than one standby.

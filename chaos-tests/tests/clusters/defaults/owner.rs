@@ -60,7 +60,11 @@ fn own_names_a_lowered_level_and_a_delayed_standby_keep_the_key_missing() {
             })
             .await?;
         alter("RESET synchronous_commit").await?;
-        stays_off(&cluster, "each standby is nosync, nofailover or delayed").await?;
+        stays_off(
+            &cluster,
+            "all members but one are nosync, nofailover or delayed",
+        )
+        .await?;
 
         standby.reconfigure(&delay("0")).await?;
         cluster

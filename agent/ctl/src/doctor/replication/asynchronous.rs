@@ -27,7 +27,9 @@ pub fn describe(config: &ClusterConfig, view: &ClusterView) -> String {
         Outlook::StandbyCluster => becomes("after this standby cluster has been promoted"),
         Outlook::Declined(Choice::OwnNames) => stays("synchronous_standby_names is set"),
         Outlook::Declined(_) => stays("synchronous_commit is off or local"),
-        Outlook::NoFitStandby => stays("each standby is nosync, nofailover or delayed"),
+        Outlook::NoFitStandby => stays(
+            "all members but one are nosync, nofailover or delayed, or may stream from such a member",
+        ),
         Outlook::Waits(names) => becomes(&format!(
             "once every member runs this version of garden-agent (not yet: {})",
             names.join(", ")

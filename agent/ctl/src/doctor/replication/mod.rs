@@ -120,6 +120,15 @@ pub fn synchronous(patient: &Patient<'_>, notes: &mut Notes) {
         let text =
             "the cluster has one member; commits will wait for a standby once it has a second";
         return notes.pass(CHECK, patient.keys(), text);
+    } else if sync.standbys.is_empty()
+        && patient.cluster.leader().is_some()
+        && defaults::tags_exclude_all_standbys(view)
+    {
+        notes.fail(
+            CHECK,
+            "each standby has the tag nosync or streams from one that has, so none can take over from a lost leader: \
+             remove that tag, or run `gardenctl edit-config --set synchronous_mode=false`",
+        );
     } else if sync.standbys.is_empty() && patient.cluster.leader().is_some() {
         notes.warn(
             CHECK,

@@ -9,7 +9,9 @@
 pub mod joined;
 
 use super::offline;
-use crate::config::{Choice, Choices, ClusterConfig, MODE_KEY, Settings, SyncMode, is_missing};
+use crate::config::{
+    Choice, Choices, ClusterConfig, MODE_KEY, Settings, SyncMode, Tags, is_missing,
+};
 use crate::core::seen::{Observation, Sql};
 use crate::dcs::{ClusterView, Joined, JoinedMembers, JoinedRecord};
 use crate::ids::MemberName;
@@ -31,7 +33,8 @@ pub enum Outlook {
     StandbyCluster,
     /// The owner manages commits with this PostgreSQL parameter.
     Declined(Choice),
-    /// Each standby is `nosync`, `nofailover` or delayed. Commits would wait, and no failover would gain by it.
+    /// Fewer than two members can both confirm commits and lead. Whoever leads now, the key would outlast a switchover to
+    /// the only such member, which could then never be replaced.
     NoFitStandby,
     /// These members run Patroni or an older version, or are absent and not known to run this one.
     Waits(Vec<String>),
@@ -53,9 +56,7 @@ pub fn outlook(config: &ClusterConfig, view: &ClusterView) -> Outlook {
     if let Some(choice) = choices.find(|choice| choice.is_cluster_wide()) {
         return Outlook::Declined(choice);
     }
-    let leader = view.leader_name().or(view.sync.leader.as_ref());
-    let standbys = || members.iter().filter(|(name, _)| Some(*name) != leader);
-    if standbys().next().is_some() && standbys().all(|(_, member)| !member.choices.is_empty()) {
+    if members.len() > 1 && fit(&members) < 2 {
         return Outlook::NoFitStandby;
     }
     let older = members.iter().filter(|(_, member)| !member.defaults);
@@ -65,6 +66,41 @@ pub fn outlook(config: &ClusterConfig, view: &ClusterView) -> Outlook {
         true => Outlook::Due,
         false => Outlook::Waits(awaited),
     }
+}
+
+/// How many members can both confirm commits and lead. A cascaded member can only if its source can. The source is not
+/// recorded, so it counts only if every member could be that source.
+fn fit(members: &JoinedMembers) -> usize {
+    let at_most_cascaded = |member: &Joined| {
+        member
+            .choices
+            .iter()
+            .all(|choice| *choice == Choice::Cascaded)
+    };
+    match members.values().all(at_most_cascaded) {
+        true => members.len(),
+        false => members
+            .values()
+            .filter(|member| member.choices.is_empty())
+            .count(),
+    }
+}
+
+/// Whether the tags keep every standby from becoming synchronous. In synchronous mode, none is then ever elected.
+pub fn tags_exclude_all_standbys(view: &ClusterView) -> bool {
+    let mut standbys = joined::current(view);
+    standbys.retain(|name, _| view.leader_name() != Some(name));
+    let is_nosync = |member: &Joined| member.choices.contains(&Choice::NoSync);
+    let behind_relay = |name: &MemberName| {
+        let source = view
+            .member(name)
+            .and_then(|record| Tags(record.tags.clone()).replicatefrom());
+        source.is_some_and(|source| standbys.get(&source).is_some_and(is_nosync))
+    };
+    !standbys.is_empty()
+        && standbys
+            .iter()
+            .all(|(name, member)| is_nosync(member) || behind_relay(name))
 }
 
 /// The members of which only a name or a retained replication slot is known.
@@ -158,9 +194,11 @@ fn stays_synchronous(config: &ClusterConfig, view: &ClusterView) -> bool {
         && matches!(outlook(config, view), Outlook::Due | Outlook::Waits(_))
 }
 
-/// Whether a member counts towards strict mode. A delayed standby may confirm nothing for hours after a restart.
+/// Whether a member counts towards strict mode. A delayed standby may confirm nothing for hours after a restart, and a
+/// cascaded one while its source is down.
 fn counts(member: &Joined) -> bool {
-    let excludes = |choice: &Choice| matches!(choice, Choice::NoSync | Choice::Delayed);
+    let excludes =
+        |choice: &Choice| matches!(choice, Choice::NoSync | Choice::Delayed | Choice::Cascaded);
     member.defaults && member.served && !member.choices.iter().any(excludes)
 }
 

@@ -1,5 +1,5 @@
 use super::*;
-use crate::config::{OwnChoices, Tags};
+use crate::config::OwnChoices;
 use crate::core::judge::{failsafe, protocol};
 use crate::core::seen::Remembered;
 use crate::dcs::{Entry, Snapshot, Txn};
@@ -281,6 +281,7 @@ fn only_members_that_could_confirm_commits_count_for_strict_mode() {
         (leaving, true),
         (member(&["no_sync"]), false),
         (member(&["delayed"]), false),
+        (member(&["cascaded"]), false),
         (cloning, false),
         (released(), false),
     ] {
@@ -381,4 +382,31 @@ fn a_member_that_abstains_for_a_procedure_has_made_no_choice() {
     let mut tags = Tags::default();
     tags.abstain();
     assert_eq!(Choice::of_tags(&tags).count(), 0);
+}
+
+#[test]
+fn quorum_needs_two_members_that_can_replace_each_other() {
+    let (nosync, mut cascaded) = (member(&["no_sync"]), member(&["cascaded"]));
+    cascaded["tags"] = json!({"replicatefrom": "b"});
+    let pair = cluster(json!({}), std::slice::from_ref(&nosync));
+    let switched = pair.clone().with("leader", &"b".into());
+    let relay = cluster(json!({}), &[nosync, cascaded.clone()]);
+    let chain = cluster(json!({}), &[member(&[]), cascaded]);
+    for (keys, outlook, excluded) in [
+        (pair, Outlook::NoFitStandby, true),
+        (switched, Outlook::NoFitStandby, false),
+        (relay, Outlook::NoFitStandby, true),
+        (chain, Outlook::Due, false),
+    ] {
+        assert_eq!(
+            (keys.outlook(), tags_exclude_all_standbys(&keys.view())),
+            (outlook, excluded)
+        );
+    }
+    let tags = Tags(
+        [("replicatefrom".to_owned(), json!("b"))]
+            .into_iter()
+            .collect(),
+    );
+    assert!(Choice::of_tags(&tags).eq([Choice::Cascaded]));
 }
