@@ -7,7 +7,7 @@ use sim::run::{Plan, Shape};
 
 fn shape(nodes: usize, sync: &'static str) -> Shape {
     let preset = FILES.iter().find(|file| file.name == "permanent slots");
-    Shape::of(preset.unwrap(), nodes, sync)
+    Shape::of(preset.expect("a slot"), nodes, sync)
 }
 
 #[test]
