@@ -1,26 +1,23 @@
 //! Checks the outcomes against `docs/explanation/guarantees.md`, whatever Patroni has done.
 
 use super::play::Outcome;
-use super::story::{Act, Commits, Condition, Event, Story};
+use super::story::{Act, Commits, Event, Story};
 
-/// An exception of the guarantees.
+/// An exception of the guarantees, which allows lost commits. None allows a second writer.
 struct Exception {
-    /// Its heading on the page.
+    /// Its heading on that page, or on the page of its setting.
+    #[cfg_attr(not(test), expect(dead_code, reason = "a test looks for the heading"))]
     name: &'static str,
-    /// Whether it allows a second writer, apart from lost commits.
-    allows_two_writers: bool,
     applies: fn(&Story, &Act) -> bool,
 }
 
-const EXCEPTIONS: [Exception; 5] = [
+const EXCEPTIONS: [Exception; 4] = [
     Exception {
-        name: "Asynchronous commits",
-        allows_two_writers: false,
+        name: "What asynchronous commits give up",
         applies: |story, _| story.commits == Commits::Async,
     },
     Exception {
         name: "A reverted disk",
-        allows_two_writers: false,
         // A standby's old data harms only in an election.
         applies: |_, act| {
             let is_older = act.has(Event::StandbyReverted) || act.has(Event::StandbyRestored);
@@ -29,36 +26,24 @@ const EXCEPTIONS: [Exception; 5] = [
     },
     Exception {
         name: "A backup that was tried as a primary",
-        allows_two_writers: false,
         applies: |_, act| act.has(Event::StandbyTried) && act.steps.len() > 1,
     },
     Exception {
         name: "A manual failover",
-        allows_two_writers: false,
         // In a healthy cluster, the candidate is synchronous and all voters run.
         applies: |_, act| act.has(Event::Failover) && act.conditions.len() + act.steps.len() > 1,
-    },
-    Exception {
-        name: "Ending a pause without `gardenctl`",
-        allows_two_writers: true,
-        applies: |_, act| {
-            let lacks_etcd = act.has(Event::LeaderIsolated) || act.has(Event::LeaderLosesEtcd);
-            act.conditions.contains(&Condition::Paused) && lacks_etcd
-        },
     },
 ];
 
 /// The guarantee that garden-agent has broken in this act, if any.
 pub fn broken(story: &Story, act: &Act, outcome: &Outcome) -> Option<String> {
-    let applies = |exception: &&Exception| (exception.applies)(story, act);
-    let exceptions: Vec<_> = EXCEPTIONS.iter().filter(applies).collect();
+    let exception = EXCEPTIONS.iter().find(|one| (one.applies)(story, act));
     let repair = outcome.repair.clone().unwrap_or_default();
     let lost = outcome.lost + if repair.was_warned { 0 } else { repair.lost };
-    if outcome.two_writers && !exceptions.iter().any(|one| one.allows_two_writers) {
-        let names: Vec<_> = exceptions.iter().map(|one| one.name).collect();
-        return Some(format!("S2x: two writers, which none of {names:?} allows"));
+    if outcome.two_writers {
+        return Some(String::from("S2x: two writers"));
     }
-    if lost > 0 && exceptions.is_empty() {
+    if lost > 0 && exception.is_none() {
         return Some(format!("S3: {lost} synchronous commits are lost"));
     }
     repair.failure.map(|why| format!("L15: {why}"))
@@ -71,9 +56,12 @@ mod tests {
 
     #[test]
     fn the_page_names_each_exception() {
-        let page = include_str!("../../../docs/explanation/guarantees.md");
+        let pages = concat!(
+            include_str!("../../../docs/explanation/guarantees.md"),
+            include_str!("../../../docs/how-to/choose-commits.md")
+        );
         for Exception { name, .. } in EXCEPTIONS {
-            assert!(page.contains(&format!("\n#### {name}\n")), "{name}");
+            assert!(pages.contains(&format!("## {name}\n")), "{name}");
         }
     }
 
@@ -102,7 +90,7 @@ mod tests {
             ("3 quorum apart: leader-reverted", &lost, false),
             ("2 async apart: leader-isolated", &lost, false),
             ("2 async apart: leader-isolated", &two_writers, true),
-            ("2 on apart: paused leader-isolated", &two_writers, false),
+            ("2 on apart: paused leader-isolated", &two_writers, true),
             ("2 on apart: all-reboot", &repaired(false), true),
             ("2 on apart: all-reboot", &repaired(true), false),
         ];
