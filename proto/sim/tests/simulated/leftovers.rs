@@ -223,7 +223,8 @@ fn a_distant_leader_that_recovers_is_heard_although_its_key_predates_the_reboot(
     passes(plan.clone());
     // The worst case: the leader is lost for good, and the standby waits for one response.
     plan.faults[2].lasts = 200 * SEC;
-    with_seeds(10, plan, |outcome| outcome.pause < 85 * SEC);
+    // 62 s of the outage without a primary, up to 5 s until the standby has reconnected to etcd, and its wait of 20 s.
+    with_seeds(10, plan, |outcome| outcome.pause < 88 * SEC);
 }
 
 #[test]
