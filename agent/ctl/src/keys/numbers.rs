@@ -14,7 +14,7 @@ pub fn misspelt(before: &Map<String, Value>, after: &Map<String, Value>) -> Vec<
     let changed = parameters(after).into_iter().flatten().filter(is_changed);
     let notes = changed.filter_map(|(name, value)| {
         let advice = advice(value.as_str()?)?;
-        Some(format!("PostgreSQL does not read {value} as a number, so {name} may fall back to its default; {advice}"))
+        Some(format!("PostgreSQL does not read {value} as a number, so {name} may keep its last accepted value; {advice}"))
     });
     notes.collect()
 }

@@ -469,3 +469,21 @@ fn a_leader_that_has_returned_empty_is_not_called_lost() {
     let way_out = WayOut::of(&facts).expect("nobody leads").text(&facts);
     assert!(way_out.ends_with("commits may be lost"), "{way_out}");
 }
+
+#[test]
+fn the_forecast_names_a_logical_slot_that_the_successor_lacks() {
+    let slot = json!({"database": "db", "plugin": "p", "fate": "kept", "confirmed": 90, "declared": false});
+    for (copies, end) in [
+        (json!(["cdc"]), "and nothing is lost"),
+        (json!([]), "these logical slots may be: cdc"),
+    ] {
+        let facts = cluster(&json!({
+            "config": {"synchronous_mode": true},
+            "sync": {"leader": "a", "sync_standby": "c"},
+            "status": {"garden_logical_slots": {"cdc": slot}},
+            "members/c": {"garden_logical_slots": copies},
+        }));
+        let line = verdict::failover_line(&facts);
+        assert!(line.ends_with(end), "{line}");
+    }
+}

@@ -6,8 +6,10 @@ use super::{Facts, Severity, WayOut};
 use crate::rest::cluster::is_promoting;
 use crate::rest::live::SILENT;
 use proto::config::Tags;
+use proto::core::judge::slots;
 use proto::dcs::{Initialize, MemberRecord, Trouble};
 use proto::ids::MemberName;
+use std::collections::BTreeSet;
 
 /// Whether the leader's member key shows a failure.
 fn leader_fails(facts: &Facts) -> bool {
@@ -77,7 +79,7 @@ fn if_lost(facts: &Facts, forecast: &Forecast) -> String {
         } => format!(
             "If it is lost, {} takes over in about {seconds} s{}",
             either(successors),
-            cost(*loss)
+            cost_of_takeover(facts, successors, *loss)
         ),
         Forecast::None(Blocker::NoStandby) => {
             String::from("If it is lost, no member can take over, because there is no standby")
@@ -102,6 +104,19 @@ pub fn no_candidate(facts: &Facts) -> &'static str {
             "no member can take over. Restore etcd"
         }
         false => "no member can take over. Repair a standby",
+    }
+}
+
+/// As [`cost`], with the logical slots of which one of the `successors` has no copy.
+fn cost_of_takeover(facts: &Facts, successors: &[MemberName], loss: Loss) -> String {
+    let records = successors.iter().filter_map(|name| facts.view.member(name));
+    let lost =
+        records.flat_map(|record| slots::lost_with(&facts.view, &facts.config, None, record));
+    let lost = Vec::from_iter(lost.collect::<BTreeSet<String>>()).join(", ");
+    match loss {
+        _ if lost.is_empty() => cost(loss),
+        Loss::Nothing => format!(" and no commit is lost, but these logical slots may be: {lost}"),
+        _ => format!("{}; these logical slots may be lost: {lost}", cost(loss)),
     }
 }
 
@@ -216,7 +231,10 @@ pub fn failover_line(facts: &Facts) -> String {
             loss,
         } => {
             let names: Vec<&str> = successors.iter().map(MemberName::as_str).collect();
-            let (names, cost) = (names.join(" or "), cost(loss));
+            let (names, cost) = (
+                names.join(" or "),
+                cost_of_takeover(facts, &successors, loss),
+            );
             format!("{names} can take over, within about {seconds} s{cost}")
         }
         Forecast::None(Blocker::NoStandby) => {

@@ -114,7 +114,10 @@ pub fn synchronous(patient: &Patient<'_>, notes: &mut Notes) {
         return notes.pass(CHECK, patient.keys(), asynchronous::describe(config, view));
     }
     let sync = &view.sync;
-    if let Some(problem) = problems::commits_blocked(&patient.facts()) {
+    let blocked = problems::commits_blocked(&patient.facts());
+    // In strict mode the leader keeps the name of its last standby, and the finding about the commits has the advice.
+    let is_corrected = blocked.is_none();
+    if let Some(problem) = blocked {
         notes.fail(CHECK, problem.text);
     } else if sync.standbys.is_empty() && defaults::is_single(config, view) {
         let text =
@@ -144,7 +147,7 @@ pub fn synchronous(patient: &Patient<'_>, notes: &mut Notes) {
         );
     }
     let waited_for = sync.standbys.iter();
-    for standby in waited_for.filter(|_| patient.cluster.leader().is_some()) {
+    for standby in waited_for.filter(|_| is_corrected && patient.cluster.leader().is_some()) {
         let mut members = patient.cluster.members();
         if !members.any(|(name, _)| name.same_standby(standby)) {
             notes.warn(
