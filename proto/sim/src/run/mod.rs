@@ -270,7 +270,10 @@ fn more_patience(world: &World, plan: &Plan) -> T {
     let deleted = u64::from(plan.has(Kind::RecordDeleted) || plan.has(Kind::RecordGarbled)) * ttl;
     // An operator may have to accept the older data.
     let reverted = u64::from(plan.has_older_disks()) * 30 * SEC;
+    // A name that a foreign client has used confirms nothing for `ttl` after that client has gone.
+    let barred = u64::from(plan.has(Kind::Foreigner) && world.config.synchronous_mode_strict) * ttl;
     reverted
+        + barred
         + deleted
         + refused
         + failing
