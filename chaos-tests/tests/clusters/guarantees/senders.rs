@@ -155,7 +155,11 @@ fn a_copy_that_takes_the_slot_of_the_only_standby_confirms_no_commit() {
         scene.commits_wait(Duration::from_secs(3)).await?;
         scene.doctor_names("node2").await?;
         kill(Pid::from_raw(receiver.parse()?), Signal::SIGCONT)?;
-        // The copy still runs, and competes for the slot.
+        // A terminated copy reconnects at once, and may win the slot each time.
+        let copy = standby.dir.join("copy").into_os_string();
+        let stop = ["stop".into(), "-D".into(), copy];
+        let (status, said) = scene.cluster.postgres_program("pg_ctl", &stop)?;
+        ensure!(status.success(), "{said}");
         standby.streams_from(leader.postgres_port).await?;
         scene.lists("node2").await?;
         scene.writes_on(&[0]).await?;
