@@ -32,7 +32,7 @@ async fn switchover(cluster: &Cluster, more: &[&str]) -> Result<(String, usize)>
         .context("a synchronous standby")?;
     let name = cluster.member(next)?.name.as_str();
     let args = [&["switchover", "--force", "--candidate", name], more].concat();
-    Ok((cluster.ctl_ok(&args).await?, next))
+    Ok((cluster.ctl_asks(&args).await?, next))
 }
 
 /// Schedules a switchover, and waits until it has happened and PgBouncer was paused for it.
