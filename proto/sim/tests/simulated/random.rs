@@ -135,8 +135,9 @@ fn plan_of(seed: u64) -> Plan {
             .with_older_disks(number("SIM_OLDER_DISKS").unwrap_or(OLDER_DISKS_ONE_IN))
             .with_tried_backup(number("SIM_TRIED_BACKUPS").unwrap_or(TRIED_BACKUPS_ONE_IN))
             .with_unattended_primary(number("SIM_UNATTENDED").unwrap_or(UNATTENDED_ONE_IN))
-            .with_foreigner(number("SIM_FOREIGNERS").unwrap_or(FOREIGNERS_ONE_IN))
             .with_failed_measurements(number("SIM_MEASUREMENTS").unwrap_or(MEASUREMENTS_ONE_IN))
+            // Last, because the leader needs time to find it before any other fault.
+            .with_foreigner(number("SIM_FOREIGNERS").unwrap_or(FOREIGNERS_ONE_IN))
     }
 }
 
