@@ -3,7 +3,7 @@
 //! Commands, access rules and the parameters of extensions often contain keys. The open routes of the REST API, the
 //! journal and `--print` therefore show [`HIDDEN`] in their place. The worst case is a script that reads a document,
 //! changes one setting and writes it all back. So our writers put the stored values back ([`keep`]), and if another
-//! program has stored [`HIDDEN`] in etcd, the members keep their last values ([`not_applied`]).
+//! program has stored [`HIDDEN`] in etcd, the members keep their last values (`not_applied`).
 
 mod harmless;
 
