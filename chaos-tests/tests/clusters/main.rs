@@ -3,6 +3,7 @@
 //! Each test has a network of its own (`deploy/lib/isolate`), so all tests can use the same ports.
 
 mod archive;
+mod backups;
 mod bootstrap;
 mod calm;
 mod configuration;

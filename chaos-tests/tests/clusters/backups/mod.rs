@@ -1,0 +1,1 @@
+//! The backups that the agents make, the recovery from them, and copies. These tests need pgBackRest.
