@@ -1,9 +1,11 @@
 //! What garden-agent reports to clients and operators: the requests and responses of the [`rest`] API, [`metrics`], the
-//! [`overview`] behind `explain`, `doctor` and the status page, the [`cluster_table`], and [`lost`] commits.
+//! [`overview`] behind `explain`, `doctor` and the status page, the [`cluster_table`], [`lost`] commits,
+//! and the state of [`backup`]s.
 //!
 //! This crate is pure, like `garden-proto`. It is separate because the decision rules do not use it: it needs no
 //! optimisation for the simulator, and a change here does not rebuild them.
 
+pub mod backup;
 pub mod cluster_table;
 pub mod lost;
 pub mod metrics;

@@ -1,0 +1,9 @@
+//! Backups and trial restores: what a repository holds, what is due, and what the agent reports about it.
+
+pub mod catalog;
+pub mod schedule;
+pub mod state;
+
+pub use catalog::{Backup, Catalog, Kind};
+pub use schedule::{BadSchedule, Schedule};
+pub use state::{Access, Attempt, Gap, Restorable, Running, State, Trial, Work};
