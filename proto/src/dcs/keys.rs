@@ -42,6 +42,10 @@ pub enum Key {
     Procedure,
     /// Not in Patroni: the request with which those commands may check the members. No rule reads it.
     Rehearsal,
+    /// Not in Patroni: the requests for backups and trial restores, and their outcomes. No rule reads it.
+    Backup,
+    /// Not in Patroni: the token by which a backup repository knows the cluster that writes to it. No rule reads it.
+    BackupToken,
 }
 
 impl fmt::Display for Key {
@@ -63,6 +67,8 @@ impl fmt::Display for Key {
             Self::Joined => f.write_str("joined"),
             Self::Procedure => f.write_str("procedure"),
             Self::Rehearsal => f.write_str("rehearsal"),
+            Self::Backup => f.write_str("backup"),
+            Self::BackupToken => f.write_str("backup_token"),
             Self::Fence(name) => write!(f, "fence/{name}"),
         }
     }
@@ -94,6 +100,8 @@ impl Key {
             "joined" => Self::Joined,
             "procedure" => Self::Procedure,
             "rehearsal" => Self::Rehearsal,
+            "backup" => Self::Backup,
+            "backup_token" => Self::BackupToken,
             _ => return None,
         })
     }
@@ -170,6 +178,8 @@ mod tests {
             Key::Joined,
             Key::Procedure,
             Key::Rehearsal,
+            Key::Backup,
+            Key::BackupToken,
             Key::Fence("a".into()),
         ];
         for key in all {

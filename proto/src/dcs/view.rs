@@ -249,7 +249,7 @@ impl ClusterView {
                 }
             },
             Key::Joined => self.joined = Some(JoinedRecord::parse(value, entry.modified)?),
-            Key::Procedure | Key::Rehearsal => {}
+            Key::Procedure | Key::Rehearsal | Key::Backup | Key::BackupToken => {}
             Key::Hold => self.hold = Some(HoldEntry::parse(value, entry.modified)?),
             Key::Fence(name) => {
                 self.fences

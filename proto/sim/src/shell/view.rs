@@ -303,7 +303,7 @@ fn patch(agent: &mut Agent, suffix: &str, reader: &Reader) {
             view.failover_modified = fresh.failover_modified;
         }
         Key::Sync => view.sync = fresh.sync.clone(),
-        Key::Procedure | Key::Rehearsal => {}
+        Key::Procedure | Key::Rehearsal | Key::Backup | Key::BackupToken => {}
         Key::Joined => view.joined = fresh.joined.clone(),
         Key::Hold => view.hold = fresh.hold.clone(),
         Key::Failsafe => view.failsafe = fresh.failsafe.clone(),
