@@ -6,6 +6,7 @@
 //! garden-agent --generate-sample-config [FILE]               write an example
 //! garden-agent --generate-config [--dsn DSN] [FILE]          write the configuration of a server
 //! garden-agent guardian …                                    the postmaster's parent (internal)
+//! garden-agent fetch-wal …                                   the wrapper around restore_command (internal)
 //! garden-agent replay FILE                                   repeat the decisions of a journal
 //! garden-agent --print-schema                                a JSON schema of the file, for editors
 //! garden-agent completion SHELL, garden-agent man DIR        for the shell, for man
@@ -59,6 +60,8 @@ pub enum Invocation {
     Version(String),
     /// Run the guardian with these arguments.
     Guardian(Vec<OsString>),
+    /// Run a `restore_command` for PostgreSQL.
+    FetchWal(crate::postgres::fetch_wal::Args),
     /// Replay the decisions in a journal.
     Replay(PathBuf),
 }
@@ -123,6 +126,9 @@ enum Command {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<OsString>,
     },
+    /// The wrapper around restore_command (started by PostgreSQL)
+    #[command(hide = true)]
+    FetchWal(crate::postgres::fetch_wal::Args),
     /// Replay the decisions in a journal, and report whether this version makes the same decisions
     Replay {
         /// File with entries of the journal
@@ -146,6 +152,7 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Invocation
     let Cli { command, arguments } = Cli::try_parse_from(arguments)?;
     match command {
         Some(Command::Guardian { arguments }) => return Ok(Invocation::Guardian(arguments)),
+        Some(Command::FetchWal(args)) => return Ok(Invocation::FetchWal(args)),
         Some(Command::Replay { file }) => return Ok(Invocation::Replay(file)),
         Some(Command::Completion(args)) => return Ok(Invocation::Completion(args.shell)),
         Some(Command::Man(args)) => return Ok(Invocation::Man(args.directory)),

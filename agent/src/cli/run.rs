@@ -41,6 +41,7 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
             let lines = GuardianLines::new(&LogConfig::default());
             ExitCode::from(garden_guardian::main(&words, Box::new(lines)))
         }
+        Invocation::FetchWal(args) => crate::postgres::fetch_wal::main(&args),
         Invocation::Replay(file) => replay(&file),
         Invocation::Version(line) => {
             println!("{line}");

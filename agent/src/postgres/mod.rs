@@ -18,13 +18,15 @@
 //! 3. [`connect`]: connections and connection strings.
 //! 4. [`conf`]: the configuration files.
 //! 5. `shared`: the state that jobs and tasks share, events, and running external programs.
-//! 6. [`slots`], [`observe`] and `upkeep`: replication slots; samples and health checks; caches and statistics.
+//! 6. [`slots`], [`observe`], `upkeep` and [`fetch_wal`]: replication slots; samples and health checks; caches and
+//!    statistics; the wrapper around `restore_command`.
 //! 7. [`jobs`]: bootstrap, clone, start, stop, promotion and rewind.
 //! 8. `tasks`, `driver` and `handle`: the dispatch of the HA loop's requests.
 
 pub mod conf;
 pub mod connect;
 pub mod context;
+pub mod fetch_wal;
 pub mod jobs;
 pub(crate) mod lossy;
 pub mod observe;

@@ -6,6 +6,7 @@
 mod earlier;
 pub mod guc;
 pub mod hba;
+pub(crate) mod limited;
 pub mod settings;
 mod text;
 pub(crate) mod units;

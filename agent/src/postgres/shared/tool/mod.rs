@@ -262,6 +262,11 @@ pub enum ToolError {
     },
 }
 
+/// `output` with the secrets in `command` masked.
+pub(crate) fn without_secrets_of(command: &str, output: &str) -> String {
+    masked(output, &secrets_in(command))
+}
+
 /// Runs a program until it exits. A nonzero exit status is not an error. Dropping the future kills the process group.
 pub async fn run(tool: Tool) -> Result<Output, ToolError> {
     run_or_kill(tool, &CancellationToken::new()).await

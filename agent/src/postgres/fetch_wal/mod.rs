@@ -1,0 +1,58 @@
+//! `garden-agent fetch-wal`: the wrapper in which PostgreSQL runs any `restore_command`.
+//!
+//! PostgreSQL takes each exit status up to 125 for "no such file", and waits for the command without a limit. A recovery
+//! would therefore end at the archive's first error, so it runs the command in [`patient()`] mode.
+
+mod answer;
+mod attempt;
+mod patient;
+
+pub use patient::{failure, patient};
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use tokio::signal::unix::{SignalKind, signal};
+
+/// The exit status for a file that the archive does not have.
+const MISSING: u8 = 1;
+
+/// An exit status that aborts recovery (`RestoreArchivedFile`), and that names neither a signal nor a shell's error.
+const ABORT: u8 = 200;
+
+/// The arguments, which the agent writes into `restore_command`.
+#[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
+pub struct Args {
+    /// Repeat errors, and keep the last one in this directory
+    #[arg(long)]
+    patient: PathBuf,
+    /// The name of the file in the archive
+    name: String,
+    /// Where the command writes the file
+    destination: PathBuf,
+    /// The shell command, with its placeholders expanded
+    command: String,
+}
+
+/// Fetches one file.
+pub fn main(args: &Args) -> ExitCode {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    let status = runtime.and_then(|runtime| runtime.block_on(until_signal(args)));
+    ExitCode::from(status.unwrap_or_else(|error| {
+        eprintln!("fetch-wal: cannot run restore_command: {error}");
+        ABORT
+    }))
+}
+
+/// PostgreSQL signals the process group of its startup process, which the command has left. Dropping the attempt kills
+/// the command, and PostgreSQL reads the status as it reads a shell's.
+async fn until_signal(args: &Args) -> std::io::Result<u8> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut quit = signal(SignalKind::quit())?;
+    tokio::select! {
+        status = patient::fetch(args, &args.patient) => status,
+        _ = terminate.recv() => Ok(128 + 15),
+        _ = quit.recv() => Ok(128 + 3),
+    }
+}
