@@ -7,6 +7,7 @@
 
 pub mod backup;
 pub mod cluster_table;
+pub mod copy;
 pub mod lost;
 pub mod metrics;
 pub mod overview;
