@@ -151,6 +151,61 @@ fn replica_methods_are_tried_in_order_with_their_parameters() {
     });
 }
 
+/// The leader's timeline forks between two backups. The third copy is the first backup, with a history file by which it
+/// ended after the fork.
+#[test]
+fn a_backup_outside_the_leaders_history_is_replaced_by_the_next_method() {
+    as_postgres(async {
+        let a = primary("a", 23613, "").await;
+        let back_up = |name: &str| {
+            let dir = a.root.join(name);
+            let status = std::process::Command::new(postgres_program("pg_basebackup"))
+                .args(["-h", "127.0.0.1", "-U", "replicator", "-c", "fast", "-N"])
+                .args(["-p", &a.port.to_string(), "-D"])
+                .arg(&dir)
+                .env("PGPASSWORD", "rep")
+                .status();
+            assert!(status.expect("pg_basebackup runs").success());
+            dir
+        };
+        let before = back_up("before");
+        let mut b = Node::new("b", 23614, "");
+        assert_eq!(b.job(clone_of(&a)).await, JobEnd::Done);
+        b.streams_from(&a).await;
+        let promote = Job::Promote {
+            epoch: Epoch(1),
+            above: Timeline::FIRST,
+        };
+        assert_eq!(b.job(promote).await, JobEnd::Done);
+        b.query("CREATE TABLE t AS SELECT 5 AS n").await;
+        let after = back_up("after");
+        let late_end = a.root.join("late_end.sh");
+        script(
+            &late_end,
+            "case $1 in *.00000028.backup) echo 'STOP WAL LOCATION: 1/0 (file 000000010000000100000000)' >$2 ;; *) exit 1 ;; esac",
+        );
+        let late_end = format!("/bin/sh {} %f %p", late_end.display());
+        for (name, backup, restore, is_used) in [
+            ("c", &before, "/bin/false", true),
+            ("d", &after, "/bin/false", false),
+            ("e", &before, late_end.as_str(), false),
+        ] {
+            let (from, to) = (backup.display(), root_of(name).join("data"));
+            let settings = format!(
+                "postgresql: {{create_replica_methods: [old, basebackup], recovery_conf: {{restore_command: '{restore}'}}, \
+                 old: {{command: 'cp -aT {from} {}', no_params: true, keep_data: true}}}}",
+                to.display()
+            );
+            let mut node = Node::new(name, 23615, &settings);
+            assert_eq!(node.job(clone_of(&b)).await, JobEnd::Done, "{name}");
+            node.streams_from(&b).await;
+            node.query_until("SELECT n FROM t", "5").await;
+            let label = read(&to.join("backup_label.old"));
+            assert_eq!(label.contains("START TIMELINE: 1"), is_used, "{name}");
+        }
+    });
+}
+
 /// A method with `keep_data` gets the old data directory, and one with `no_leader` works while there is no leader.
 #[test]
 fn keep_data_keeps_the_old_data_and_no_leader_works_without_a_leader() {
