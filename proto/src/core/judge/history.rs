@@ -8,6 +8,10 @@ use crate::dcs::{ClusterView, HistoryLine, HistoryRecord, TimelineClaim};
 use crate::ids::{MemberName, Revision, SystemId};
 use crate::wal::{Lsn, Switch, Timeline, TimelineHistory};
 
+/// How many timeline numbers a promotion skips if the archive cannot be asked. A copy or a manual promotion takes the
+/// first number that the archive lacks, so any unknown timelines are just above the known ones.
+pub const UNCHECKED_TIMELINES: u32 = 10;
+
 /// Earlier versions of garden-agent wrote an extra `/history` line with this reason when a promotion skipped a timeline
 /// number. Such a line does not count as a failover.
 const SKIPPED: &str = "the number is taken by another promotion";

@@ -84,8 +84,7 @@ causes! {
     ArchiveBacklog = "archive-backlog", "WAL is not archived.",
         "Correct archive_command or the archive before the disk is full";
     RestoreHangs = "restore-hangs", "The `restore_command` hangs.",
-        "Check that the WAL archive is reachable, or terminate that process. PostgreSQL then requests the file again, or continues \
-         without it";
+        "Make the WAL archive reachable. This member has no other source for that file";
     RestoreFailed = "restore-failed", "The `restore_command` fails in a way that ends recovery.",
         "Correct restore_command, or the archive. PostgreSQL is then restarted automatically";
     NoFailoverTag = "nofailover", "There is no leader, and the tags of this member forbid its promotion.",

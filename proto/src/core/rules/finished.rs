@@ -315,6 +315,9 @@ fn promoted(cx: &mut Context, finished: &Finished) {
         }
         // PostgreSQL is stopped next, and its control file then shows whether it was promoted.
         JobEnd::Cancelled if cx.seen.requests.shutdown => {}
+        // The job has ended before it changed anything, so that a higher timeline number is reserved.
+        JobEnd::Cancelled
+            if cx.seen.archive_silent && cx.memory.server.told_to_promote().is_none() => {}
         JobEnd::Failed(_) | JobEnd::Cancelled | JobEnd::Stopped { .. } => {
             cx.memory.candidacy.promotion_ended(false);
             back_off(cx);

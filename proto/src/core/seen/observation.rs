@@ -57,6 +57,9 @@ pub struct Observation {
     pub failsafe_caller: Option<FailsafeCaller>,
     /// A watchdog is required and cannot be used.
     pub watchdog_failed: bool,
+    /// `restore_command` has just stalled or failed, so the archive may hold timelines that no member knows.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub archive_silent: bool,
     /// The data directory had no copy of a dynamic configuration when this agent started, so it began with `bootstrap.dcs`.
     #[serde(default)]
     pub no_stored_config: bool,

@@ -174,9 +174,11 @@ fn claim_timeline(cx: &mut Context) -> Option<Timeline> {
     let view = cx.view()?;
     let sample = cx.sample()?;
     let now = cx.seen.wall.to_iso();
+    let unchecked = u32::from(cx.seen.archive_silent) * history::UNCHECKED_TIMELINES;
+    let highest = highest_timeline(cx, sample.timeline?);
     let claimant = history::Claimant {
         me: &cx.settings.me,
-        timeline: highest_timeline(cx, sample.timeline?),
+        timeline: Timeline(highest.0.saturating_add(unchecked)),
         position: lag::position(sample),
         now: &now,
         system: cx.seen.postgres.control.as_ref().map(|c| c.system_id),

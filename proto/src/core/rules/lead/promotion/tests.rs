@@ -34,6 +34,18 @@ fn stuck() -> Fixture {
 }
 
 #[test]
+fn a_silent_archive_does_not_prove_that_the_reserved_timeline_is_free() {
+    let mut scene = candidate(json!({"ttl": 30}));
+    let reserves = |scene: &Fixture| {
+        let mut tasks = scene.decide().0.actions.into_iter().map(|a| a.task());
+        tasks.any(|task| task == Some(Task::History))
+    };
+    assert!(!reserves(&scene), "timeline 2 is reserved for it");
+    scene.seen.archive_silent = true;
+    assert!(reserves(&scene));
+}
+
+#[test]
 fn reverted_data_does_not_get_the_timeline_again_that_it_has_led() {
     let mut scene = candidate(json!({"ttl": 30}));
     let reserves = |scene: &Fixture| {
