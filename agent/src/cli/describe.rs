@@ -170,6 +170,10 @@ impl Facts {
         for row in rows {
             let name: String = row.try_get(0).map_err(DescribeError::Query)?;
             let value: String = row.try_get(1).map_err(DescribeError::Query)?;
+            let value = match name.as_str() {
+                "restore_command" => crate::postgres::conf::limited::owners(&value),
+                _ => value,
+            };
             settings.insert(name, Value::from(value));
         }
         Ok(Self {

@@ -27,6 +27,7 @@ const READ_LIMIT: Duration = Duration::from_secs(2);
 
 impl Member {
     pub(super) fn act(&mut self, decision: Decision) {
+        self.steer_archive_wait(&decision);
         self.postgres.probe_every(decision.probe_every);
         self.postgres
             .leaders_timeline(decision.standing.leaders_timeline);

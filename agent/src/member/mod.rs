@@ -13,6 +13,7 @@
 //! the cycles that the loop is alive.
 
 mod addresses;
+mod archive_wait;
 mod contact;
 mod dispatch;
 mod logical_slots;
@@ -282,6 +283,7 @@ impl Member {
         self.apply_abstention(began);
         self.look(began);
         self.note_remembered();
+        self.note_archive();
         self.defaults_may_have_changed();
         self.standby_slots_may_have_changed();
         self.logical_slots_may_have_changed();

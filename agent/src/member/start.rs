@@ -299,6 +299,7 @@ fn assemble(parts: Parts) -> (Member, Channels) {
     let (config, config_reader) = watch::channel(Arc::clone(&started_with));
     let context = PgContext::new(config_reader, cluster_reader);
     let (postgres, postgres_events) = Postgres::spawn(context.clone(), parts.guardian.clone());
+    postgres.limit_restore_command();
     postgres.has_settings(settings.conf_generation);
     let settings = Arc::new(settings);
     let unknown = Published::starting(Arc::clone(&settings), clock::now());

@@ -64,6 +64,7 @@ pub struct Postgres {
     orders: mpsc::Sender<Order>,
     shared: Arc<Shared>,
     pace: Arc<Pace>,
+    stop: CancellationToken,
 }
 
 impl Postgres {
@@ -106,15 +107,21 @@ impl Postgres {
         tokio::spawn(lookups::watch(shared.clone(), stop.clone()));
         tokio::spawn(archiver::watch(shared.clone(), stop.clone()));
         tokio::spawn(lost::expire(shared.ctx.clone(), stop.clone()));
-        tokio::spawn(Driver::new(shared.clone(), pace.clone()).run(inbox, stop));
+        tokio::spawn(Driver::new(shared.clone(), pace.clone()).run(inbox, stop.clone()));
         (
             Self {
                 orders,
                 shared,
                 pace,
+                stop,
             },
             receiver,
         )
+    }
+
+    /// Passes a standby's `restore_command` through `garden-agent fetch-wal`, which must be this program.
+    pub fn limit_restore_command(&self) {
+        super::fetch_wal::serve(&self.shared.ctx, self.stop.clone());
     }
 
     /// Starts a job, whose result is reported as [`PgEvent::JobEnded`]. The job fails at once if

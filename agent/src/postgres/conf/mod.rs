@@ -7,6 +7,7 @@ mod earlier;
 pub mod guc;
 pub mod hba;
 pub(crate) mod limited;
+mod pinned;
 pub mod settings;
 mod text;
 pub(crate) mod units;
@@ -151,7 +152,8 @@ pub async fn write(ctx: &PgContext, state: &ConfState) -> Result<Written, ConfEr
     let follows = state.standby && !state.cut_off && state.custom_recovery.is_none();
     let conninfo = match &state.upstream {
         upstream if follows && upstream.streams() && !same_number::withhold(ctx, upstream) => {
-            Some(connect::conninfo(ctx, upstream, ConninfoKind::PrimaryConninfo).await?)
+            let wanted = connect::conninfo(ctx, upstream, ConninfoKind::PrimaryConninfo).await?;
+            Some(pinned::unless_streaming(ctx, wanted).await)
         }
         _ => None,
     };
@@ -159,11 +161,16 @@ pub async fn write(ctx: &PgContext, state: &ConfState) -> Result<Written, ConfEr
         settings::recovery_settings(&config, &ctx.cluster(), state, conninfo, version);
     recovery.remove(APPLY_DELAY);
     recovery.extend(server.remove_entry(APPLY_DELAY));
+    let script = limit_restore_command(ctx, state, &mut recovery);
     let state = state.clone();
     let manages_names = state.sync_names.is_some()
         && ctx.cluster().is_synchronous()
         && !state.keep_existing_recovery;
     let job = tokio::task::spawn_blocking(move || {
+        if let Some(script) = script {
+            let pg = &config.postgresql;
+            replace(pg, &pg.data_dir.join(limited::FILE), &script)?;
+        }
         let mut written = write_files(&config, &state, &server, &recovery)?;
         written.changed |= manages_names && remove_auto_sync_names(&config.postgresql)?;
         Ok(written)
@@ -172,6 +179,25 @@ pub async fn write(ctx: &PgContext, state: &ConfState) -> Result<Written, ConfEr
         Ok(Ok(result)) => result,
         Ok(Err(_)) | Err(_) => Err(ConfError::Hung(WRITE_LIMIT)),
     }
+}
+
+/// Passes a standby's `restore_command` through the wrapper, and returns the script for that. A primary keeps the
+/// owner's command, which `pg_rewind` reads.
+fn limit_restore_command(
+    ctx: &PgContext,
+    state: &ConfState,
+    recovery: &mut Settings,
+) -> Option<String> {
+    let socket = ctx.archive_wait.socket.get()?;
+    let restores = state.custom_recovery.is_some() || state.keep_existing_recovery;
+    let command = recovery.get_mut("restore_command")?;
+    // If the program's file is gone, its path in `/proc` would name the shell.
+    let program = garden_guardian::this_program();
+    if !state.standby || restores || command.is_empty() || program.starts_with("/proc") {
+        return None;
+    }
+    *command = limited::setting(command);
+    Some(limited::script(&ctx.data_dir(), &program, socket))
 }
 
 /// The settings for a role, validated by `postgres -C`. Warnings are logged.

@@ -98,6 +98,22 @@ async fn slot(ctx: &PgContext, source: &Upstream) -> Result<Option<Diagnosis>, C
     })
 }
 
+/// Whether `source` responds, and is not known to have removed this WAL segment.
+pub(crate) async fn may_supply(ctx: &PgContext, source: &Upstream, segment: &str) -> bool {
+    let query = "SELECT pg_catalog.substr($1::text, 9) < min(pg_catalog.substr(name, 9)) \
+        FROM pg_catalog.pg_ls_dir('pg_wal', true, false) AS name WHERE name ~ '^[0-9A-F]{24}$'";
+    let asked = async {
+        let is_removed = async {
+            let remote = connect::remote(ctx, source, Role::Rewind).await.ok()?;
+            let row = remote.query_one(query, &[&segment]).await.ok()?;
+            row.try_get::<_, bool>(0).ok()
+        };
+        connect::replication(ctx, source, Role::Replication).await.is_ok()
+            && is_removed.await != Some(true)
+    };
+    tokio::time::timeout(LIMIT, asked).await == Ok(true)
+}
+
 /// Whether the source has removed the WAL file that this standby needs next.
 async fn lacks_wal(ctx: &PgContext, source: &Upstream) -> Result<bool, ConnectError> {
     let failed = |err: tokio_postgres::Error| connect::classify(&err);

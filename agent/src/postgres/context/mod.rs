@@ -2,6 +2,7 @@
 //!
 //! The submodules hold state that several layers, or the REST API, share: caches, backoffs, progress and last errors.
 
+pub(crate) mod archive_wait;
 pub mod archiving;
 pub(crate) mod backoff;
 pub(crate) mod clashes;
@@ -13,6 +14,7 @@ pub mod lost_records;
 pub(crate) mod monitor_connection;
 pub(crate) mod progress;
 pub(crate) mod reload_retry;
+pub(crate) mod stream;
 
 pub(crate) use archiving::Archiving;
 use backoff::Backoff;
@@ -111,6 +113,10 @@ pub struct PgContext {
     pub reloads: Reloads,
     /// Whether WAL is archived.
     pub archiving: Archiving,
+    /// How long PostgreSQL waits for `restore_command`.
+    pub(crate) archive_wait: archive_wait::ArchiveWait,
+    /// Whether the standby streams.
+    pub(crate) stream: stream::Stream,
     /// The backoff for each database in which work on logical slots has failed.
     pub(super) patience: Backoff,
     /// The monitoring session with the local server.
@@ -206,6 +212,8 @@ impl PgContext {
             lost: Lost::default(),
             reloads: Reloads::default(),
             archiving: Archiving::default(),
+            archive_wait: Default::default(),
+            stream: Default::default(),
             patience: Backoff::default(),
             kept: MonitorConnection::default(),
             control: Known::default(),

@@ -12,7 +12,7 @@
 
 /// What a command has reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Answer {
+pub(crate) enum Answer {
     Found,
     Missing,
     /// An error that may pass.
@@ -57,7 +57,7 @@ const COMPLAINTS: [&str; 11] = [
 ];
 
 /// Reads the status (`None` after a signal) and the output of `command`, which was asked for the file `name`.
-pub(super) fn of(command: &str, name: &str, status: Option<i32>, output: &str) -> Answer {
+pub(crate) fn of(command: &str, name: &str, status: Option<i32>, output: &str) -> Answer {
     let (output, name) = (output.to_lowercase(), name.to_lowercase());
     let has = |text: &str, words: &[&str]| words.iter().any(|word| text.contains(word));
     let names_absence = |line: &str| line.contains(&name) && has(line, &ABSENT);

@@ -1,31 +1,57 @@
 //! One run of the owner's command.
 
+use super::Args;
+use super::answer::{self, Answer};
 use crate::postgres::shared::tool::{Tool, kill_group};
+use nix::sys::memfd::{MFdFlags, memfd_create};
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::FileExt;
 use std::process::ExitStatus;
 use tokio::process::Child;
 
-/// Kills the command's process group when it is dropped before the command has ended, so that nothing writes to the
-/// destination afterwards.
-struct Running(Child);
+/// How many bytes of the command's output are read.
+const OUTPUT_LIMIT: usize = 64 << 10;
 
-impl Drop for Running {
-    fn drop(&mut self) {
-        kill_group(&self.0);
+/// The running command. Dropping it before its end kills its process group, so that nothing writes to the destination
+/// afterwards.
+pub(super) struct Attempt {
+    shell: Child,
+    /// No pipe, because WAL-G's prefetching processes keep it open.
+    output: File,
+}
+
+impl Attempt {
+    /// Starts the command as PostgreSQL does, but with its messages in English.
+    pub fn start(args: &Args) -> io::Result<Self> {
+        let output = File::from(memfd_create("output", MFdFlags::MFD_CLOEXEC)?);
+        let mut shell = Tool::new("/bin/sh", ["-c", args.command.as_str()])
+            .dies_with_us()
+            .command();
+        shell.env_remove("LC_ALL").env("LC_MESSAGES", "C");
+        shell.stdout(output.try_clone()?);
+        let shell = shell.stderr(output.try_clone()?).spawn()?;
+        Ok(Self { shell, output })
+    }
+
+    /// Waits for the command. Cancel-safe.
+    pub async fn end(&mut self, args: &Args) -> io::Result<(Answer, ExitStatus)> {
+        let status = self.shell.wait().await?;
+        let answer = answer::of(&args.command, &args.name, status.code(), &self.output());
+        Ok((answer, status))
+    }
+
+    /// What the command has printed so far.
+    pub fn output(&self) -> String {
+        let mut bytes = vec![0; OUTPUT_LIMIT];
+        let count = self.output.read_at(&mut bytes, 0).unwrap_or(0);
+        bytes.truncate(count);
+        String::from_utf8_lossy(&bytes).into_owned()
     }
 }
 
-/// Runs the command as PostgreSQL does. `output` gets its messages, in English. It is no pipe, because WAL-G's
-/// prefetching processes keep it open.
-pub(super) async fn run(command: &str, output: Option<File>) -> io::Result<ExitStatus> {
-    let mut shell = Tool::new("/bin/sh", ["-c", command])
-        .dies_with_us()
-        .command();
-    if let Some(output) = output {
-        shell.env_remove("LC_ALL").env("LC_MESSAGES", "C");
-        shell.stdout(output.try_clone()?).stderr(output);
+impl Drop for Attempt {
+    fn drop(&mut self) {
+        kill_group(&self.shell);
     }
-    let mut running = Running(shell.spawn()?);
-    running.0.wait().await
 }

@@ -1,12 +1,19 @@
 //! `garden-agent fetch-wal`: the wrapper in which PostgreSQL runs any `restore_command`.
 //!
-//! PostgreSQL takes each exit status up to 125 for "no such file", and waits for the command without a limit. A recovery
-//! would therefore end at the archive's first error, so it runs the command in [`patient()`] mode.
+//! PostgreSQL takes each exit status up to 125 for "no such file", and waits for the command without a limit.
+//!
+//! * A recovery would end at the archive's first error, so it runs the command in [`patient()`] mode.
+//! * A member would wait for an archive that it does not need. Its wrapper (`bounded`) asks the agent (`calls`), which
+//!   ends the call when `context::archive_wait` says so. The limit thus changes without a reload, and ends with the agent.
 
 mod answer;
 mod attempt;
+mod bounded;
+mod calls;
 mod patient;
 
+pub(crate) use answer::{Answer, of as answer_of};
+pub(crate) use calls::serve;
 pub use patient::{failure, patient};
 
 use std::path::PathBuf;
@@ -16,6 +23,9 @@ use tokio::signal::unix::{SignalKind, signal};
 /// The exit status for a file that the archive does not have.
 const MISSING: u8 = 1;
 
+/// The exit status after which a member's `restore_command` runs the command without the wrapper.
+const UNWRAPPED: u8 = 2;
+
 /// An exit status that aborts recovery (`RestoreArchivedFile`), and that names neither a signal nor a shell's error.
 const ABORT: u8 = 200;
 
@@ -23,14 +33,17 @@ const ABORT: u8 = 200;
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
 pub struct Args {
     /// Repeat errors, and keep the last one in this directory
-    #[arg(long)]
-    patient: PathBuf,
+    #[arg(long, required_unless_present = "agent")]
+    patient: Option<PathBuf>,
+    /// Give up when the agent on this socket says so
+    #[arg(long, conflicts_with = "patient")]
+    agent: Option<String>,
     /// The name of the file in the archive
     name: String,
-    /// Where the command writes the file
-    destination: PathBuf,
     /// The shell command, with its placeholders expanded
     command: String,
+    /// Where the command writes the file
+    destination: Option<PathBuf>,
 }
 
 /// Fetches one file.
@@ -41,7 +54,7 @@ pub fn main(args: &Args) -> ExitCode {
     let status = runtime.and_then(|runtime| runtime.block_on(until_signal(args)));
     ExitCode::from(status.unwrap_or_else(|error| {
         eprintln!("fetch-wal: cannot run restore_command: {error}");
-        ABORT
+        args.patient.as_ref().map_or(UNWRAPPED, |_| ABORT)
     }))
 }
 
@@ -50,8 +63,14 @@ pub fn main(args: &Args) -> ExitCode {
 async fn until_signal(args: &Args) -> std::io::Result<u8> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut quit = signal(SignalKind::quit())?;
+    let fetch = async {
+        match &args.patient {
+            Some(work) => patient::fetch(args, work).await,
+            None => bounded::fetch(args, args.agent.as_deref().unwrap_or_default()).await,
+        }
+    };
     tokio::select! {
-        status = patient::fetch(args, &args.patient) => status,
+        status = fetch => status,
         _ = terminate.recv() => Ok(128 + 15),
         _ = quit.recv() => Ok(128 + 3),
     }

@@ -3,12 +3,13 @@
 //! The worst case: a recovery fails [`LIMIT`] after its archive did, even if the error is a wrong key, and a file that
 //! takes longer than three quarters of that time never arrives. [`LIMIT_VARIABLE`] changes the limit.
 
-use super::answer::{self, Answer};
-use super::{ABORT, Args, MISSING, attempt};
+use super::answer::Answer;
+use super::attempt::Attempt;
+use super::{ABORT, Args, MISSING};
 use crate::postgres::conf::limited::quoted;
 use crate::postgres::shared::tool;
-use std::fs::{self, File};
-use std::io::{self, Read};
+use std::fs;
+use std::io;
 use std::path::Path;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -22,14 +23,10 @@ const LIMIT_VARIABLE: &str = "GARDEN_FETCH_WAL_SECONDS";
 /// The first and the longest pause between two attempts.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(10));
 
-/// How many bytes of the command's output are read.
-const OUTPUT_LIMIT: u64 = 64 << 10;
-
-/// How many characters of that output go into a message.
+/// How many characters of the command's output go into a message.
 const MESSAGE_LIMIT: usize = 600;
 
-/// The files in the work directory.
-const OUTPUT_FILE: &str = "fetch-wal.output";
+/// The file in the work directory that has the last error.
 const FAILURE_FILE: &str = "fetch-wal.failure";
 
 /// The `restore_command` that runs `command` patiently. `work` is an existing private directory, as an absolute path.
@@ -37,7 +34,7 @@ const FAILURE_FILE: &str = "fetch-wal.failure";
 pub fn patient(command: &str, work: &Path) -> String {
     let word = |path: &Path| quoted(&path.to_string_lossy().replace('%', "%%"));
     format!(
-        "exec {} fetch-wal --patient {} -- %f \"%p\" {}",
+        "exec {} fetch-wal --patient {} -- %f {} \"%p\"",
         word(&garden_guardian::this_program()),
         word(work),
         quoted(command)
@@ -74,7 +71,7 @@ async fn repeat(args: &Args, work: &Path, limit: Duration) -> io::Result<u8> {
     // A new connection may cure a silence. Later attempts get the time that a program needs to give its own message.
     let (mut allowed, mut pause, mut said) = (limit / 4, PAUSES.0, None);
     loop {
-        let ended = timeout(allowed, once(args, work)).await.ok().transpose()?;
+        let ended = timeout(allowed, once(args)).await.ok().transpose()?;
         let answer = ended.as_ref().map_or(Answer::Error, |(answer, _)| *answer);
         if let Answer::Found | Answer::Missing = answer {
             remove(&work.join(FAILURE_FILE))?;
@@ -92,24 +89,15 @@ async fn repeat(args: &Args, work: &Path, limit: Duration) -> io::Result<u8> {
         pause = (pause * 2).min(PAUSES.1);
         allowed = deadline.saturating_duration_since(Instant::now());
         // Some programs refuse to replace the part that they have written.
-        remove(&args.destination)?;
+        args.destination.as_deref().map_or(Ok(()), remove)?;
     }
 }
 
 /// Runs the command, and returns its answer and its message.
-async fn once(args: &Args, work: &Path) -> io::Result<(Answer, String)> {
-    let path = work.join(OUTPUT_FILE);
-    // A new file, because a background process of the last command may still write to the old one.
-    remove(&path)?;
-    let status = attempt::run(&args.command, Some(File::create(&path)?)).await?;
-    let mut output = Vec::new();
-    File::open(&path)?
-        .take(OUTPUT_LIMIT)
-        .read_to_end(&mut output)?;
-    remove(&path)?;
-    let output = String::from_utf8_lossy(&output);
-    let answer = answer::of(&args.command, &args.name, status.code(), &output);
-    let message = message(&tool::without_secrets_of(&args.command, &output));
+async fn once(args: &Args) -> io::Result<(Answer, String)> {
+    let mut attempt = Attempt::start(args)?;
+    let (answer, status) = attempt.end(args).await?;
+    let message = message(&tool::without_secrets_of(&args.command, &attempt.output()));
     Ok((answer, format!("{message} ({status})")))
 }
 
@@ -145,9 +133,10 @@ mod tests {
     async fn outcome(script: &str, seconds: u64) -> (u8, Option<String>) {
         let work = tempfile::tempdir().expect("a directory");
         let args = Args {
-            patient: work.path().into(),
+            patient: Some(work.path().into()),
+            agent: None,
             name: "00000002.history".into(),
-            destination: work.path().join("file"),
+            destination: Some(work.path().join("file")),
             command: format!("W={}; {script}", work.path().display()),
         };
         let status = repeat(&args, work.path(), Duration::from_secs(seconds)).await;

@@ -141,7 +141,7 @@ async fn archive(job: &JobCx, command: &str, name: &str) -> Result<bool, JobErro
 }
 
 /// The temporary destination, relative to the data directory, for testing whether the archive has a file.
-const LOOK: &str = "pg_wal/garden.history";
+pub(super) const LOOK: &str = "pg_wal/garden.history";
 
 /// Whether `restore_command` can fetch this file within `limit`.
 pub(crate) async fn has(

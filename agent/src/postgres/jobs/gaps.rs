@@ -9,6 +9,7 @@
 //! archive: if a skipped number were the highest in the archive, no restore would work.
 
 use super::archive;
+use crate::postgres::conf::limited;
 use crate::postgres::connect;
 use crate::postgres::context::PgContext;
 use crate::postgres::context::chain;
@@ -119,7 +120,7 @@ async fn ask(ctx: &PgContext) -> Result<Option<Archive>, Box<dyn std::error::Err
         timeline: Timeline(timeline),
         store: text(2).unwrap_or_default(),
         library: text(3).is_ok_and(|library| !library.is_empty()),
-        restore: text(4).unwrap_or_default(),
+        restore: limited::owners(&text(4).unwrap_or_default()),
     }))
 }
 

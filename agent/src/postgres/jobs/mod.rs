@@ -16,6 +16,7 @@ pub mod copy_slots;
 pub(crate) mod cut_off;
 pub(crate) mod flush;
 pub(crate) mod follow;
+mod free_timeline;
 pub(crate) mod gaps;
 pub(crate) mod lost;
 pub(crate) mod mark;

@@ -1,5 +1,6 @@
 //! Promotion: runs `pre_promote`, requests the promotion, and waits until the server has left recovery.
 
+use super::free_timeline;
 use super::gaps;
 use super::start;
 use crate::clock;
@@ -56,6 +57,7 @@ const TELL_MAX: Duration = Duration::from_secs(300);
 /// [`proto::core::seen::Job::Promote`]. The job has no timeout. The HA rules, which know the state
 /// of the other members, cancel the job if it takes too long (`core/rules/lead/promotion/mod.rs`).
 pub(crate) async fn run(job: &JobCx, above: Timeline) -> Result<JobEnd, JobError> {
+    let above = free_timeline::check(job, above).await?;
     pre_promote(job).await?;
     job.check()?;
     if !matches!(job.shared.process_set(), ProcessSet::Alive(_)) {

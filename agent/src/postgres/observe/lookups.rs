@@ -1,6 +1,7 @@
 //! Looks up the members' host names in advance, so that a failover does not depend on DNS.
 //!
-//! The worst case: the upstream moves while its address is pinned, and the standby reconnects [`INTERVAL`] later.
+//! A standby that streams gets a pinned address when its stream ends. The worst case: the upstream moves while its address
+//! is pinned, and the standby reconnects [`INTERVAL`] later.
 
 use crate::postgres::connect::hosts::host_of;
 use crate::postgres::shared::Shared;
@@ -13,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 /// The time between two lookups of each name.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// Pinning an address makes the standby reconnect, so a routine lookup may take much longer than [`dns::LATE`].
+/// Pinning an address costs a reload, so a routine lookup may take much longer than [`dns::LATE`].
 const ROUTINE_LIMIT: Duration = Duration::from_secs(1);
 
 /// Looks up the members' names when they appear and periodically, until `stop`.
@@ -42,6 +43,7 @@ pub(crate) async fn watch(shared: Arc<Shared>, stop: CancellationToken) {
         tokio::select! {
             () = tokio::time::sleep(INTERVAL), if !hosts.is_empty() => {}
             _ = names.changed() => {}
+            () = shared.ctx.stream.due() => shared.unread(),
             () = stop.cancelled() => {}
         }
     }

@@ -196,7 +196,7 @@ pub(crate) fn timelines(data_dir: &Path) -> io::Result<Vec<Timeline>> {
 }
 
 /// The timeline in `0000000A.history`; not of `….history.tmp` or a WAL segment.
-fn timeline_of(name: &str) -> Option<Timeline> {
+pub(crate) fn timeline_of(name: &str) -> Option<Timeline> {
     let hex = name.strip_suffix(".history")?;
     let plain = hex.len() == 8 && hex.bytes().all(|b| b.is_ascii_hexdigit());
     plain

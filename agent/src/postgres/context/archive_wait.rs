@@ -1,0 +1,217 @@
+//! Decides how long a member's PostgreSQL waits for `restore_command`. No I/O: the callers pass the time.
+//!
+//! A call that stalls counts as "no such file", and so do all calls for [`QUIET`]. PostgreSQL then continues with
+//! `pg_wal` or the stream. Each stall doubles the limit until the standby streams, so a slow archive is used in the end.
+//!
+//! The worst cases: a promotion lacks asynchronous commits that only a stalled archive has. And a standby that cannot
+//! stream for another reason than removed WAL uses a recovered archive [`QUIET`] later.
+
+use proto::core::seen::Upstream;
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+/// How long the archive is not used after a stall. A failover fits into this time.
+pub(crate) const QUIET: Duration = Duration::from_secs(30);
+
+/// The longest first limit, whatever `garden.patience` is. A promotion is given up after `ttl`, which is at least 20 s.
+const LIMIT_MAX: Duration = Duration::from_secs(10);
+
+/// How long "no such file" stays valid while there is no primary, which could archive the file.
+const REMEMBERED: Duration = Duration::from_secs(10);
+
+/// A start requests a segment twice. After more refusals, neither `pg_wal` nor the stream has supplied it.
+const REFUSALS_MAX: u32 = 3;
+
+/// Above this number of names, the refusals are counted from scratch.
+const NAMES_MAX: usize = 1000;
+
+/// What depends on the member's PostgreSQL.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Need {
+    /// The archive is the only source of WAL, so there is no limit.
+    #[default]
+    Archive,
+    /// The standby should stream from this server, or is waiting to be connected.
+    Stream(Upstream),
+    /// There is no leader.
+    Election,
+    /// Writes wait for this server: for its promotion, its vote, or its switch to a new leader.
+    Failover,
+}
+
+/// The state, and the socket on which the agent serves the wrapper.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ArchiveWait {
+    /// Not set in a context that belongs to no member.
+    pub socket: Arc<OnceLock<String>>,
+    pub state: watch::Sender<State>,
+}
+
+/// What the archive has done recently.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct State {
+    need: Need,
+    patience: Duration,
+    postmaster: Option<i32>,
+    stalls: u32,
+    quiet_until: Option<Instant>,
+    refusals: BTreeMap<String, u32>,
+    /// The archive has supplied a segment that the stream could not, so the following ones are awaited at once.
+    catches_up: bool,
+    missing: BTreeMap<String, Instant>,
+}
+
+impl State {
+    /// Takes the member's situation. Returns whether a running call must be judged again.
+    pub fn steer(
+        &mut self,
+        need: Need,
+        patience: Duration,
+        postmaster: Option<i32>,
+        streams: bool,
+    ) -> bool {
+        let changed = need != self.need;
+        let has_restarted = std::mem::replace(&mut self.postmaster, postmaster) != postmaster;
+        if streams || has_restarted {
+            self.stalls = 0;
+        }
+        if streams || has_restarted || changed {
+            self.refusals.clear();
+            self.catches_up = false;
+        }
+        (self.need, self.patience) = (need, patience.min(LIMIT_MAX));
+        if !self.is_leaderless() {
+            self.missing.clear();
+        }
+        changed
+    }
+
+    pub fn need(&self) -> &Need {
+        &self.need
+    }
+
+    pub fn is_leaderless(&self) -> bool {
+        matches!(self.need, Need::Election | Need::Failover)
+    }
+
+    /// Whether the archive has stalled within [`QUIET`].
+    pub fn is_quiet(&self, now: Instant) -> bool {
+        self.quiet_until.is_some_and(|until| now < until)
+    }
+
+    /// How long a call may take; `None` without a limit.
+    pub fn limit(&self, now: Instant) -> Option<Duration> {
+        match self.need {
+            Need::Archive => None,
+            _ if self.is_quiet(now) => Some(Duration::ZERO),
+            Need::Failover => Some(self.patience),
+            Need::Stream(_) | Need::Election => Some(self.patience * (1 << self.stalls.min(12))),
+        }
+    }
+
+    /// The upstream that must be able to supply this segment before its call is given up.
+    pub fn alternative(&self, name: &str) -> Option<Upstream> {
+        let Need::Stream(upstream) = &self.need else {
+            return None;
+        };
+        let is_needed = self.catches_up || self.refusals.get(name) >= Some(&REFUSALS_MAX);
+        (is_needed && upstream.streams() && !name.contains('.')).then(|| upstream.clone())
+    }
+
+    /// Whether the archive has just reported this file as missing. A promotion requests two files ten times in all.
+    pub fn is_missing(&self, name: &str, now: Instant) -> bool {
+        self.missing.get(name).is_some_and(|until| now < *until)
+    }
+
+    /// Notes that the archive lacks a file, according to a call that began without a leader.
+    pub fn note_missing(&mut self, name: &str, now: Instant) {
+        self.missing.retain(|_, until| now < *until);
+        if self.is_leaderless() {
+            self.missing.insert(name.to_owned(), now + REMEMBERED);
+        }
+    }
+
+    /// Notes that the archive has supplied a file.
+    pub fn note_found(&mut self, name: &str) {
+        self.catches_up |= self.alternative(name).is_some();
+        self.quiet_until = None;
+    }
+
+    /// Notes that a call was given up. Returns whether that begins a time without the archive.
+    pub fn note_refusal(&mut self, name: &str, now: Instant) -> bool {
+        if self.refusals.len() > NAMES_MAX {
+            self.refusals.clear();
+        }
+        let count = self.refusals.entry(name.to_owned()).or_default();
+        *count = count.saturating_add(1);
+        let begins = !self.is_quiet(now);
+        if begins {
+            self.stalls = self.stalls.saturating_add(1);
+            self.quiet_until = Some(now + QUIET);
+        }
+        begins
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PATIENCE: Duration = Duration::from_secs(4);
+    const SEGMENT: &str = "000000010000000000000003";
+
+    fn leader() -> Upstream {
+        let (name, conn_url) = ("a".into(), "postgres://a/postgres".into());
+        Upstream::Member { name, conn_url }
+    }
+
+    fn in_need(need: Need) -> State {
+        let mut state = State::default();
+        state.steer(need, PATIENCE, Some(7), false);
+        state
+    }
+
+    #[test]
+    fn after_a_stall_calls_return_at_once_and_later_get_twice_the_time() {
+        let (mut state, now) = (in_need(Need::Election), Instant::now());
+        assert_eq!(state.limit(now), Some(PATIENCE));
+        assert!(state.note_refusal(SEGMENT, now) && !state.note_refusal(SEGMENT, now));
+        assert_eq!(state.limit(now), Some(Duration::ZERO));
+        assert_eq!(state.limit(now + QUIET), Some(PATIENCE * 2));
+        state.steer(Need::Failover, PATIENCE, Some(7), false);
+        assert_eq!(state.limit(now + QUIET), Some(PATIENCE));
+        state.steer(Need::Stream(leader()), PATIENCE, Some(7), true);
+        assert_eq!(state.limit(now + QUIET), Some(PATIENCE));
+        state.steer(Need::Archive, PATIENCE, Some(7), false);
+        assert_eq!(state.limit(now), None);
+    }
+
+    #[test]
+    fn a_segment_that_nothing_else_has_supplied_depends_on_the_upstream() {
+        let (mut state, now) = (in_need(Need::Stream(leader())), Instant::now());
+        for _ in 0..REFUSALS_MAX {
+            assert_eq!(state.alternative(SEGMENT), None);
+            state.note_refusal(SEGMENT, now);
+        }
+        assert_eq!(state.alternative(SEGMENT), Some(leader()));
+        state.note_found(SEGMENT);
+        let next = "000000010000000000000004";
+        assert_eq!(state.alternative(next), Some(leader()));
+        assert_eq!(state.alternative("00000002.history"), None);
+        state.steer(Need::Stream(leader()), PATIENCE, Some(7), true);
+        assert_eq!(state.alternative(next), None);
+    }
+
+    #[test]
+    fn a_missing_file_is_remembered_only_briefly_and_without_a_leader() {
+        let (mut state, now) = (in_need(Need::Election), Instant::now());
+        state.note_missing(SEGMENT, now);
+        assert!(state.is_missing(SEGMENT, now) && !state.is_missing(SEGMENT, now + REMEMBERED));
+        state.steer(Need::Stream(leader()), PATIENCE, Some(7), false);
+        state.note_missing(SEGMENT, now);
+        assert!(!state.is_missing(SEGMENT, now));
+    }
+}
