@@ -97,7 +97,10 @@ impl Attempt {
             .ok()?;
         Some((
             row.try_get(0).ok()?,
-            archive::restore_command(&self.ctx).or(row.try_get(1).ok().map(crate::postgres::conf::limited::owners))?,
+            archive::restore_command(&self.ctx).or(row
+                .try_get(1)
+                .ok()
+                .map(crate::postgres::conf::limited::owners))?,
         ))
     }
 

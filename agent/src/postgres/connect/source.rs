@@ -108,7 +108,9 @@ pub(crate) async fn may_supply(ctx: &PgContext, source: &Upstream, segment: &str
             let row = remote.query_one(query, &[&segment]).await.ok()?;
             row.try_get::<_, bool>(0).ok()
         };
-        connect::replication(ctx, source, Role::Replication).await.is_ok()
+        connect::replication(ctx, source, Role::Replication)
+            .await
+            .is_ok()
             && is_removed.await != Some(true)
     };
     tokio::time::timeout(LIMIT, asked).await == Ok(true)

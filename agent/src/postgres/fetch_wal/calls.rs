@@ -29,7 +29,10 @@ pub(crate) fn serve(ctx: &PgContext, stop: CancellationToken) {
     let member = format!("{:?}", (&pg.data_dir, &pg.listen_hosts, pg.port));
     let digest = Sha256::digest(member);
     let hex: String = digest.iter().take(8).map(|b| format!("{b:02x}")).collect();
-    let socket = ctx.archive_wait.socket.get_or_init(|| format!("garden-fetch-wal-{hex}"));
+    let socket = ctx
+        .archive_wait
+        .socket
+        .get_or_init(|| format!("garden-fetch-wal-{hex}"));
     let (ctx, address) = (ctx.clone(), format!("\0{socket}"));
     tokio::spawn(stop.run_until_cancelled_owned(async move {
         let mut pause = PAUSE;
@@ -63,7 +66,11 @@ async fn follow(ctx: PgContext, mut stream: UnixStream) -> io::Result<()> {
         let state = state.borrow();
         let is_refused =
             state.limit(began) == Some(Duration::ZERO) && state.alternative(name).is_none();
-        (state.is_leaderless(), state.is_missing(name, began), is_refused)
+        (
+            state.is_leaderless(),
+            state.is_missing(name, began),
+            is_refused,
+        )
     };
     if is_missing || (is_leaderless && has_history(&ctx, name).await) {
         return writer.write_u8(STOP).await;
@@ -101,7 +108,9 @@ async fn has_history(ctx: &PgContext, name: &str) -> bool {
         return false;
     };
     let local = disk::on_disk(move || history::of(&dir, timeline)).await;
-    local.flatten().is_some_and(|file| !file.switches.is_empty())
+    local
+        .flatten()
+        .is_some_and(|file| !file.switches.is_empty())
 }
 
 /// Returns when the call is to be given up.

@@ -5,6 +5,7 @@
 //! started (S18).
 
 use super::config_copies::restore_config_copies;
+use super::fits;
 use super::flush;
 use super::lost;
 use super::mark;
@@ -188,7 +189,9 @@ async fn fill(
         };
         // Guarantee S7: overwriting the files needs the same checks as removing them.
         let permit = wipe::permitted(job, witness, Change::Replace(by)).await?;
-        let copy = by_method(job, &config.postgresql, &method, source, &conninfo, permit);
+        let leader = if follow.streams() { follow } else { witness };
+        let pg = &config.postgresql;
+        let copy = by_method(job, pg, &method, (source, leader), &conninfo, permit);
         match counted(job, &config.postgresql.data_dir, copy).await {
             Ok(()) => {
                 job.ctx().clashes.forget();
@@ -312,7 +315,7 @@ async fn by_method(
     job: &JobCx,
     config: &PostgresConfig,
     method: &ReplicaMethod,
-    source: Option<&Upstream>,
+    (source, leader): (Option<&Upstream>, &Upstream),
     conninfo: &str,
     permit: Permit,
 ) -> Result<(), JobError> {
@@ -321,7 +324,9 @@ async fn by_method(
             let tablespaces = replace::tablespaces(job, source.unwrap_or(&Upstream::None)).await?;
             basebackup(job, config, conninfo, tablespaces).await
         }
-        ReplicaMethod::Custom(custom) => by_command(job, config, custom, conninfo, permit).await,
+        ReplicaMethod::Custom(custom) => {
+            by_command(job, config, custom, leader, conninfo, permit).await
+        }
     }
 }
 
@@ -392,6 +397,7 @@ async fn by_command(
     job: &JobCx,
     config: &PostgresConfig,
     method: &CustomMethod,
+    leader: &Upstream,
     conninfo: &str,
     permit: Permit,
 ) -> Result<(), JobError> {
@@ -431,8 +437,12 @@ async fn by_command(
     };
     let env = connect::environment(config, Role::Replication);
     let tool = tool.envs(env).told().dies_with_us();
-    match mark::during_script(&config.data_dir, &what, job.tool(tool)).await? {
-        Ok(_) => flush::data_dir(job).await,
+    let copied = match mark::during_script(&config.data_dir, &what, job.tool(tool)).await? {
+        Ok(_) => fits::check(job, leader).await,
+        Err(failure) => Err(failure),
+    };
+    match copied {
+        Ok(()) => flush::data_dir(job).await,
         Err(JobError::Cancelled) => Err(JobError::Cancelled),
         Err(failure) => {
             tracing::error!(%failure, method = method.name, "replica method failed");

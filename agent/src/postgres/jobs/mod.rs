@@ -14,6 +14,7 @@ pub(crate) mod clone;
 mod config_copies;
 pub mod copy_slots;
 pub(crate) mod cut_off;
+mod fits;
 pub(crate) mod flush;
 pub(crate) mod follow;
 mod free_timeline;
