@@ -182,7 +182,7 @@ fn a_backup_outside_the_leaders_history_is_replaced_by_the_next_method() {
         let late_end = a.root.join("late_end.sh");
         script(
             &late_end,
-            "case $1 in *.00000028.backup) echo 'STOP WAL LOCATION: 1/0 (file 000000010000000100000000)' >$2 ;; *) exit 1 ;; esac",
+            "case $1 in *.00000028.backup) printf 'STOP WAL LOCATION: 1/0\\nSTOP TIMELINE: 1' >$2 ;; *) exit 1 ;; esac",
         );
         let late_end = format!("/bin/sh {} %f %p", late_end.display());
         for (name, backup, restore, is_used) in [
