@@ -20,6 +20,7 @@ jobs:
           - fuzz-proto
           - fuzz-agent
           - procedures
+          - backups
           - sites
           - guarantees
           - guarantees --postgres 18 --etcd 3.5

@@ -60,6 +60,7 @@ pub mod power;
 pub mod procedures;
 pub mod process;
 pub mod report;
+pub mod s3;
 pub mod session;
 pub mod sites;
 pub mod steps;

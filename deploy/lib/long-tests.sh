@@ -9,7 +9,7 @@ declare -A long_groups=(
 )
 long_groups[containers]="stack-hosts ${long_groups[stack-deployment]} stack-services stack-faults stack-operations packages package-pages debian-13"
 # shellcheck disable=SC2034,SC2206 # for that script; the groups are split on purpose
-long_parts=(models schedules ${long_groups[seeds]} drivers clusters guarantees procedures sites patroni pages upgrades
+long_parts=(models schedules ${long_groups[seeds]} drivers clusters guarantees procedures backups sites patroni pages upgrades
     ${long_groups[containers]} kubernetes openapi dependencies oldest-rust workflows)
 
 # The exit status of a part that cannot run on this machine.
@@ -79,7 +79,7 @@ long_drivers() { cargo nextest run --profile servers --locked --workspace --test
 
 # Also those of --full, since they have more rounds here.
 long_clusters() {
-    local others='^(guarantees|procedures|sites|patroni|pages|emergencies|upgrade)::|::patroni::'
+    local others='^(guarantees|procedures|backups|sites|patroni|pages|emergencies|upgrade)::|::patroni::'
     if [ "$(postgres_major "$GARDEN_POSTGRES")" -lt 17 ]; then
         say "skipped: the tests from_version_17_*, which need --postgres 17 or later"
         others+='|::from_version_17_'
@@ -96,6 +96,16 @@ long_procedures() {
     GARDEN_RELEASED=$(released_agent 9e67598) || return
     export GARDEN_POSTGRES_15 GARDEN_POSTGRES_17 GARDEN_POSTGRES_18 GARDEN_RELEASED
     long_tests_of clusters 'test(/^procedures::/)'
+}
+
+long_backups() {
+    local dir=$project/target/cache/seaweedfs
+    command -v micromamba >/dev/null || skip "the S3 server comes from conda-forge: install micromamba" || return
+    conda seaweedfs "$dir" || return
+    GARDEN_POSTGRES_18=$(postgres_binaries 18) || return
+    GARDEN_POSTGRES_15=$(postgres_binaries 15) || return
+    export GARDEN_POSTGRES_15 GARDEN_POSTGRES_18 GARDEN_SEAWEEDFS=$dir/bin/weed
+    long_tests_of clusters 'test(/^backups::/)'
 }
 
 long_sites() { long_tests_of clusters 'test(/^sites::/)'; }

@@ -1,1 +1,3 @@
 //! The backups that the agents make, the recovery from them, and copies. These tests need pgBackRest.
+
+mod stalled_archive;

@@ -67,3 +67,25 @@ fn a_standby_reconnects_to_its_leader() {
         scene.member(0)?.sql(senders).await.map(drop)
     });
 }
+
+#[test]
+fn a_standby_that_streams_stays_connected() {
+    without_dns(super::quorum(), async |scene| {
+        let senders = "SELECT array_agg(pid ORDER BY pid)::text FROM pg_stat_replication";
+        let before = scene.member(0)?.sql(senders).await?;
+        // Any later reload writes the connection string again, too.
+        for standby in [1, 2] {
+            scene.member(standby)?.logs("last known address").await?;
+        }
+        let change = json!({"postgresql": {"parameters": {"work_mem": "5MB"}}});
+        scene.cluster.patch(change).await?;
+        for standby in [1, 2] {
+            let member = scene.member(standby)?;
+            member.sql_until("SHOW work_mem", "5MB").await?;
+        }
+        scene.writes_on(&[0]).await?;
+        let after = scene.member(0)?.sql(senders).await?;
+        anyhow::ensure!(after == before, "the senders {before} became {after}");
+        Ok(())
+    });
+}

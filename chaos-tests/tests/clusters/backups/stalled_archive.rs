@@ -1,0 +1,173 @@
+//! The archive hangs, is slow or fails, and the cluster must go on. These tests need root.
+
+use crate::networked::{Fixture, scene};
+use anyhow::{Result, ensure};
+use chaos_tests::steps::SETTLE_LIMIT;
+use chaos_tests::{Fault, Member, wait};
+use serde_json::{Value, json};
+use std::path::PathBuf;
+
+const HANGS: &str = "sleep 600";
+
+/// A promotion's ten requests in series would take longer than `ttl`.
+const IS_SLOW: &str = "sleep 3";
+
+/// pgBackRest repeats a 503 for a minute.
+const ANSWERS_503: &str = "sleep 60; echo 'ERROR: [039]: HTTP request failed with 503'; exit 39";
+
+const RESTORE: &str = "a=$HOME/../node1/archive; test ! -e $a.fault || . $a.fault; cp $a/%f %p";
+
+fn with_archive(synchronous: Value) -> Value {
+    let store = "a=$HOME/../node1/archive; mkdir -p $a && test ! -e $a/%f && cp %p ../copy && mv ../copy $a/%f";
+    json!({
+        "synchronous_mode": synchronous,
+        "postgresql": {
+            "parameters": { "archive_mode": "on", "archive_command": store },
+            "recovery_conf": { "restore_command": RESTORE },
+        },
+    })
+}
+
+fn archive(scene: &Fixture) -> Result<PathBuf> {
+    Ok(scene.member(0)?.dir.join("archive"))
+}
+
+/// From now on, each `restore_command` first runs `fault`.
+fn set(scene: &Fixture, fault: &str) -> Result<()> {
+    Ok(std::fs::write(
+        archive(scene)?.with_extension("fault"),
+        fault,
+    )?)
+}
+
+async fn archive_segment(leader: &Member) -> Result<()> {
+    let switch = "SELECT pg_walfile_name(pg_switch_wal())";
+    let segment = leader.sql(switch).await?;
+    let archived =
+        format!("SELECT count(*) FROM pg_stat_archiver WHERE last_archived_wal >= '{segment}'");
+    leader.sql_until(&archived, "1").await
+}
+
+#[derive(Clone, Copy)]
+enum Event {
+    LeaderIsKilled,
+    PostmasterCrashes,
+    Switchover,
+}
+
+/// Writes must return, and all members must rejoin, while the fault lasts.
+fn goes_on(fault: &str, synchronous: Value, event: Event) {
+    scene(3, with_archive(synchronous), async |scene| {
+        set(&scene, fault)?;
+        match event {
+            Event::LeaderIsKilled => {
+                scene.member(0)?.lose()?;
+                scene.writes_on(&[1, 2]).await?;
+                scene.member(0)?.start()?;
+            }
+            Event::PostmasterCrashes => {
+                Fault::KillPostmaster(0).inject(&scene.cluster)?;
+                scene.writes_on(&[0, 1, 2]).await?;
+            }
+            Event::Switchover => {
+                scene.cluster.ctl_ok(&["switchover", "--force"]).await?;
+                scene.writes_on(&[1, 2]).await?;
+            }
+        }
+        for member in scene.cluster.members() {
+            let is_stuck = member
+                .log_since(0)
+                .contains("promotion has made no progress");
+            ensure!(!is_stuck, "{} has given up its promotion", member.name);
+        }
+        scene.finish().await
+    });
+}
+
+mod quick {
+    use super::*;
+
+    #[test]
+    fn a_switchover_ends_while_the_archive_hangs() {
+        goes_on(HANGS, json!("quorum"), Event::Switchover);
+    }
+}
+
+#[test]
+fn a_killed_leader_is_replaced_while_the_archive_answers_503() {
+    goes_on(ANSWERS_503, json!("quorum"), Event::LeaderIsKilled);
+}
+
+#[test]
+fn a_killed_leader_is_replaced_while_the_archive_is_slow() {
+    goes_on(IS_SLOW, json!("quorum"), Event::LeaderIsKilled);
+}
+
+#[test]
+fn writes_return_after_a_crash_while_the_archive_hangs() {
+    goes_on(HANGS, json!("quorum"), Event::PostmasterCrashes);
+}
+
+#[test]
+fn writes_return_after_a_crash_while_the_archive_answers_503() {
+    goes_on(ANSWERS_503, json!(false), Event::PostmasterCrashes);
+}
+
+#[test]
+fn a_switchover_ends_while_the_archive_is_slow() {
+    goes_on(IS_SLOW, json!(true), Event::Switchover);
+}
+
+/// A copy has left timeline 2 in the archive, which hangs when the leader is killed.
+#[test]
+fn a_promotion_does_not_take_a_timeline_that_a_hanging_archive_has() {
+    scene(3, with_archive(json!("quorum")), async |scene| {
+        let (archive, stray) = (archive(&scene)?, "1\t0/1000000\tof a copy\n");
+        archive_segment(scene.member(0)?).await?;
+        set(&scene, HANGS)?;
+        std::fs::write(archive.join("00000002.history"), stray)?;
+        scene.member(0)?.lose()?;
+        scene.writes_on(&[1, 2]).await?;
+        set(&scene, "")?;
+        let leader = scene.cluster.settle(SETTLE_LIMIT).await?.leader;
+        // With the number 2, the archive would refuse the new history file, and so every segment after it.
+        archive_segment(scene.member(leader)?).await?;
+        ensure!(std::fs::read_to_string(archive.join("00000002.history"))? == stray);
+        wait::until("the skipped numbers", SETTLE_LIMIT, || async {
+            let has = |number: u32| archive.join(format!("{number:08X}.history")).exists();
+            (2..=12).all(has).then_some(()).ok_or("a gap".to_owned())
+        })
+        .await?;
+        scene.member(0)?.start()?;
+        scene.finish().await
+    });
+}
+
+/// Each segment takes longer than the limit, and the primary has removed it.
+#[test]
+fn a_standby_waits_for_a_slow_archive_that_is_its_only_source() {
+    let mut dynamic = with_archive(json!(false));
+    dynamic["postgresql"]["use_slots"] = json!(false);
+    dynamic["postgresql"]["parameters"]["wal_keep_size"] = json!("16MB");
+    scene(2, dynamic, async |scene| {
+        let (leader, standby) = (scene.member(0)?, scene.member(1)?);
+        let shown = leader.sql("SHOW restore_command").await?;
+        ensure!(shown == RESTORE, "a primary shows {shown}");
+        standby.stop_agent()?;
+        for _ in 0..4 {
+            archive_segment(leader).await?;
+            leader.sql("CHECKPOINT").await?;
+        }
+        leader.sql("CREATE TABLE last (n int)").await?;
+        set(&scene, "test ! -e $a/%f || sleep 9")?;
+        standby.start()?;
+        wait::until("the last table", SETTLE_LIMIT, || async {
+            let rows = standby.sql("SELECT count(*) FROM last").await;
+            rows.map_err(|error| error.to_string())
+        })
+        .await?;
+        let stalls = standby.log_since(0).matches("without the archive").count();
+        ensure!(stalls <= 2, "{stalls} downloads were given up");
+        scene.finish().await
+    });
+}
