@@ -24,6 +24,7 @@ pub mod lease;
 pub mod pooler;
 pub mod postgres;
 pub mod preflight;
+pub mod repository;
 pub mod rest;
 
 mod alarm;

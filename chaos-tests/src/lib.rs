@@ -29,6 +29,7 @@
 //! ([`etcd`], [`haproxy`]) and the cleaning up ([`process`], [`janitor`]).
 
 mod advice;
+pub mod backups;
 pub mod bench;
 pub mod binaries;
 pub mod builder;

@@ -61,13 +61,17 @@ pub fn problems(document: &Map<String, Value>) -> Vec<Problem> {
 /// Lists the unknown keys of a dynamic configuration. Patroni ignores them silently.
 pub fn unknown(document: &Map<String, Value>) -> Vec<Unknown> {
     let mut found = Vec::new();
-    for section in ["", "postgresql", "standby_cluster", "garden"] {
+    let backup = ["garden.backup", "garden.backup.s3"];
+    for section in ["", "postgresql", "standby_cluster", "garden"]
+        .into_iter()
+        .chain(backup)
+    {
         let map = match section {
             "" => Some(document),
-            section => document.get(section).and_then(Value::as_object),
+            section => at(document, &Vec::from_iter(section.split('.'))).and_then(Value::as_object),
         };
         let mut known = keys::of(format!("{PREFIX}{section}").trim_end_matches('.'));
-        if section == "postgresql" {
+        if section == "postgresql" || backup.contains(&section) {
             known.extend(keys::of(section));
         }
         for (key, value) in map.into_iter().flatten() {
@@ -123,6 +127,17 @@ pub fn usable(
         key,
         expected: String::from("the value itself, not the *** that hides it"),
     }));
+    for key in crate::backup::LOCAL {
+        let key = format!("garden.backup.{}", key.path);
+        let parts: Vec<&str> = key.split('.').collect();
+        if at(&usable, &parts).is_some_and(|value| !value.is_null()) {
+            merge::set(&mut usable, &parts, Value::Null);
+            let expected =
+                "it in each member's own file, and not here, where etcd shows it in plain text";
+            let expected = String::from(expected);
+            problems.push(Problem { key, expected });
+        }
+    }
     for Described { path, key, .. } in keys::all() {
         // The dynamic postgresql section accepts all keys of the local section.
         let dynamic = match path.strip_prefix(PREFIX) {

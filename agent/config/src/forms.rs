@@ -1,5 +1,6 @@
 //! The types of configuration values, used for the JSON schema and for validation.
 
+use super::backup::Syntax;
 use super::value::{parse_bool, parse_int, parse_real, python_int, python_text};
 use proto::config::garden::Millis;
 use serde_json::Value;
@@ -20,6 +21,8 @@ pub enum Form {
     Amount,
     /// Seconds, or a text with `ms`, `s` or `min`, within these limits.
     Time((Millis, Millis)),
+    /// A text with this syntax.
+    Parsed(Syntax),
     /// One of these words.
     Word(&'static [&'static str]),
     /// `true`, `false` or one of these words.
@@ -58,6 +61,9 @@ impl Form {
                 .iter()
                 .any(|unit| parse_real(value, Some(unit)).is_some()),
             Self::Time(limits) => Millis::is_within(value, limits),
+            Self::Parsed(syntax) => {
+                Syntax::text(value).is_some_and(|text| text.is_empty() || syntax.accepts(&text))
+            }
             Self::Word(words) => is_word(words),
             Self::FlagOrWord(words) => parse_bool(value).is_some() || is_word(words),
             Self::Texts => value.is_array(),
@@ -82,6 +88,7 @@ impl Form {
             Self::Time((least, most)) => {
                 return format!("a time from {least} to {most}, such as 1500ms, 10s or 2min");
             }
+            Self::Parsed(syntax) => syntax.expected(),
             Self::Word(words) => return or(words),
             Self::FlagOrWord(words) => return format!("true, false or {}", or(words)),
             Self::Texts => "a list",

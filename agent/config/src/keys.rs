@@ -2,6 +2,7 @@
 //! keys, the JSON schema, the reference page and the type checks are derived from this table. The `garden` sections are
 //! declared in [`proto::config::garden`].
 
+use super::backup;
 use super::forms::Form;
 use proto::config::garden::{GardenConfig, Kind, NativeConfig, PROFILES, Setting};
 use std::sync::LazyLock;
@@ -28,7 +29,12 @@ impl Key {
     }
 }
 
-const fn key(path: &'static str, form: Form, default: &'static str, meaning: &'static str) -> Key {
+pub(crate) const fn key(
+    path: &'static str,
+    form: Form,
+    default: &'static str,
+    meaning: &'static str,
+) -> Key {
     Key {
         path,
         form,
@@ -180,6 +186,7 @@ pub const KEYS: &[Key] = &[
     key("bootstrap.dcs.garden", Section, "", "Lease and failover settings of a cluster in which every member runs garden-agent."),
     key("bootstrap.dcs.garden.profile", Word(PROFILES), "", "A predefined set of lease times, used instead of the times derived from patience."),
     key("bootstrap.dcs.garden.poolers", Mappings, "", "PgBouncers that hold clients during a planned change of the primary, each with console, databases and probe."),
+    key("bootstrap.dcs.garden.backup", Section, "", "The backup settings of all members, without secrets. A key in a member's own file takes precedence."),
     key("bootstrap.method", Text, "initdb", "Name of a section here whose command creates the cluster."),
     key("bootstrap.initdb", Options, "", "Options of initdb. By default, local logins use peer or a password, never trust."),
     key("bootstrap.pg_hba", Form::Rules, "", "Lines that are added to the new pg_hba.conf."),
@@ -255,6 +262,7 @@ pub const KEYS: &[Key] = &[
     key("garden.restore_method", Text, "", "For `gardenctl restore`: a shell command that restores a backup from before `$TARGET_TIME` into `$DATA_DIR`.").env("GARDEN_RESTORE_METHOD"),
     key("garden.new_archive", Text, "", "For `gardenctl upgrade`: a shell command that prepares the WAL archive for version `$PG_VERSION` in `$DATA_DIR`.").env("GARDEN_NEW_ARCHIVE"),
     key("garden.pooler_authentication", Section, "", "The login to the admin consoles of garden.poolers."),
+    key("garden.backup", Section, "", "Backups, their repository and trial restores."),
 ];
 
 /// Keys of one role of `postgresql.authentication`.
@@ -331,6 +339,12 @@ pub fn all() -> Vec<Described> {
         "garden.pooler_authentication",
         ACCOUNT.iter().copied(),
     ));
+    all.extend(below(
+        "bootstrap.dcs.garden.backup",
+        backup::SHARED.iter().copied(),
+    ));
+    let local = backup::SHARED.iter().chain(backup::LOCAL);
+    all.extend(below("garden.backup", local.copied()));
     for role in ROLES {
         let section = format!("postgresql.authentication.{role}");
         all.push(Described {
@@ -372,7 +386,8 @@ fn below(section: &str, keys: impl Iterator<Item = Key>) -> impl Iterator<Item =
     keys.map(move |key| Described {
         variable: prefix
             .as_ref()
-            .map(|prefix| format!("{prefix}_{}", key.path).to_uppercase()),
+            .filter(|_| key.form != Section)
+            .map(|prefix| format!("{prefix}_{}", key.path.replace('.', "_")).to_uppercase()),
         path: format!("{section}.{}", key.path),
         key,
     })
@@ -380,6 +395,11 @@ fn below(section: &str, keys: impl Iterator<Item = Key>) -> impl Iterator<Item =
 
 /// The names of the keys directly below a section. An empty `section` means the top level.
 pub(crate) fn of(section: &str) -> Vec<&'static str> {
+    if section.contains("garden.backup") {
+        let name = |key: &'static Described| key.path.strip_prefix(section)?.strip_prefix('.');
+        let below = ALL.iter().filter_map(name);
+        return below.filter(|name| !name.contains('.')).collect();
+    }
     let name = |key: &'static Key| match section {
         "" => Some(key.path),
         section => key.path.strip_prefix(section)?.strip_prefix('.'),
@@ -435,6 +455,7 @@ mod tests {
                 "restore_method",
                 "new_archive",
                 "pooler_authentication",
+                "backup",
                 "compact_etcd",
                 "pid_namespace",
                 "bootstrap_exit_status"

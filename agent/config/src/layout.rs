@@ -16,6 +16,12 @@ pub const MOVE_FILE: &str = "moved.json";
 /// The file with a member's part in an upgrade or a restore. It exists until `--finish`.
 pub const PROCEDURE_FILE: &str = "procedure.json";
 
+/// The file with a member's copy of `/backup_token`.
+pub const BACKUP_TOKEN_FILE: &str = "backup_token.json";
+
+/// The file that exists while another cluster writes to the member's repository.
+pub const BACKUP_READER_FILE: &str = "backup_reader";
+
 /// The directory with the files that a member's next clone must have instead of the leader's.
 pub const OWN_FILES: &str = "own_files";
 

@@ -11,6 +11,7 @@
 //! settings that those decisions use are in [`proto::config`]. Only [`validate`] opens connections or runs programs.
 
 pub mod accepted;
+pub mod backup;
 pub mod cache;
 pub mod characters;
 pub mod dynamic;
@@ -37,6 +38,7 @@ pub mod validate;
 pub mod value;
 pub mod yaml;
 
+pub use backup::{Backup, Keep, Location};
 pub use dynamic::clamp;
 pub use effective::{CONTROLLED, RECOVERY, Rule, invalid_controlled};
 pub use error::ConfigError;

@@ -1,4 +1,5 @@
-//! Validation of the `pg_hba` and `pg_ident` settings, which must be lists of lines.
+//! The changes of the dynamic configuration that are always refused: mistakes and secrets in `garden.backup`, and
+//! `pg_hba` and `pg_ident` settings that are not lists of lines.
 //!
 //! A value that is not a list of lines is refused at bootstrap and in a configuration change. A
 //! member of an existing cluster ignores such a value and reports it. A string is not split into
@@ -18,15 +19,31 @@ pub(crate) fn unreadable(document: &Map<String, Value>) -> Vec<Problem> {
     problems
 }
 
-/// An error message if a change of the dynamic configuration introduces an invalid `pg_hba` or `pg_ident` setting. A
+/// An error message if a change of the dynamic configuration introduces such a mistake. A
 /// setting that was already invalid and is unchanged does not block the change.
 pub fn refusal(before: &Map<String, Value>, after: &Map<String, Value>) -> Option<String> {
-    let is_changed = |problem: &Problem| {
-        let path: Vec<&str> = problem.key.split('.').collect();
+    let is_changed = |key: &str| {
+        let path: Vec<&str> = key.split('.').collect();
         dynamic::at(before, &path) != dynamic::at(after, &path)
     };
-    let problem = unreadable(after).into_iter().find(is_changed)?;
-    Some(problem.to_string())
+    let is_backup = |key: &str| key.starts_with("garden.backup");
+    let backup = dynamic::problems(after).into_iter();
+    let backup = backup.filter(|problem| is_backup(&problem.key));
+    let mut problems = unreadable(after).into_iter().chain(backup);
+    if let Some(problem) = problems.find(|problem| is_changed(&problem.key)) {
+        return Some(problem.to_string());
+    }
+    // An unknown key may be a misspelt secret.
+    let mut unknown = dynamic::unknown(after).into_iter();
+    let unknown = unknown.find(|it| it.key.starts_with("garden.backup.") && is_changed(&it.key))?;
+    let hint = unknown
+        .meant
+        .map(|meant| format!("; did you mean {meant}?"));
+    Some(format!(
+        "unknown key {}{}",
+        unknown.key,
+        hint.unwrap_or_default()
+    ))
 }
 
 #[cfg(test)]

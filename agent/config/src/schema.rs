@@ -51,6 +51,8 @@ fn property(all: &[Described], described: &Described) -> Value {
     let mut found = match key.form {
         // Numbers are allowed, because YAML reads an all-digit name or password as a number.
         Form::Text => json!({"type": ["string", "number", "null"]}),
+        // YAML reads `off` as a Boolean.
+        Form::Parsed(_) => json!({"type": ["string", "number", "boolean", "null"]}),
         Form::Flag => json!({"type": ["boolean", "null"]}),
         Form::Number(min) => json!({"type": ["integer", "null"], "minimum": min}),
         Form::Whole => json!({"anyOf": [

@@ -36,6 +36,8 @@ pub struct AgentConfig {
     pub pooler_authentication: Credentials,
     /// The commands for upgrades and restores. They are never read from etcd.
     pub commands: Commands,
+    /// `garden.backup`.
+    pub backup: crate::Backup,
     /// The bootstrap settings. With `None`, this member never initializes a cluster.
     pub bootstrap: Option<BootstrapConfig>,
     /// PostgreSQL.

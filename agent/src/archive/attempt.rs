@@ -95,6 +95,10 @@ impl Attempt {
             .query_one(COMMANDS, &[])
             .await
             .ok()?;
+        // A cluster that only reads its repository finds none of its own files there.
+        if crate::repository::only_reads(&self.ctx.config()).await {
+            return Some((row.try_get(0).ok()?, String::new()));
+        }
         Some((
             row.try_get(0).ok()?,
             archive::restore_command(&self.ctx).or(row

@@ -7,6 +7,7 @@
 //! garden-agent --generate-config [--dsn DSN] [FILE]          write the configuration of a server
 //! garden-agent guardian …                                    the postmaster's parent (internal)
 //! garden-agent fetch-wal …                                   the wrapper around restore_command (internal)
+//! garden-agent archive-push …                                the archive_command of garden.backup (internal)
 //! garden-agent replay FILE                                   repeat the decisions of a journal
 //! garden-agent --print-schema                                a JSON schema of the file, for editors
 //! garden-agent completion SHELL, garden-agent man DIR        for the shell, for man
@@ -62,6 +63,8 @@ pub enum Invocation {
     Guardian(Vec<OsString>),
     /// Run a `restore_command` for PostgreSQL.
     FetchWal(crate::postgres::fetch_wal::Args),
+    /// Archive a WAL file for PostgreSQL.
+    ArchivePush(crate::repository::gate::Args),
     /// Replay the decisions in a journal.
     Replay(PathBuf),
 }
@@ -129,6 +132,9 @@ enum Command {
     /// The wrapper around restore_command (started by PostgreSQL)
     #[command(hide = true)]
     FetchWal(crate::postgres::fetch_wal::Args),
+    /// The archive_command of garden.backup (started by PostgreSQL)
+    #[command(hide = true)]
+    ArchivePush(crate::repository::gate::Args),
     /// Replay the decisions in a journal, and report whether this version makes the same decisions
     Replay {
         /// File with entries of the journal
@@ -153,6 +159,7 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Invocation
     match command {
         Some(Command::Guardian { arguments }) => return Ok(Invocation::Guardian(arguments)),
         Some(Command::FetchWal(args)) => return Ok(Invocation::FetchWal(args)),
+        Some(Command::ArchivePush(args)) => return Ok(Invocation::ArchivePush(args)),
         Some(Command::Replay { file }) => return Ok(Invocation::Replay(file)),
         Some(Command::Completion(args)) => return Ok(Invocation::Completion(args.shell)),
         Some(Command::Man(args)) => return Ok(Invocation::Man(args.directory)),

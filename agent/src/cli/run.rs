@@ -42,6 +42,7 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
             ExitCode::from(garden_guardian::main(&words, Box::new(lines)))
         }
         Invocation::FetchWal(args) => crate::postgres::fetch_wal::main(&args),
+        Invocation::ArchivePush(args) => crate::repository::gate::main(&args),
         Invocation::Replay(file) => replay(&file),
         Invocation::Version(line) => {
             println!("{line}");

@@ -28,7 +28,8 @@ pub(super) fn meaning(
     dynamic: &Map<String, Value>,
     generation: u64,
 ) -> Result<Meaning, ConfigError> {
-    let (config, mut notes) = local.effective(dynamic)?;
+    let (mut config, mut notes) = local.effective(dynamic)?;
+    crate::repository::supply(&mut config);
     let cluster = ClusterConfig::parse(dynamic);
     notes.extend(cluster.notes.iter().cloned());
     let postgresql = &config.postgresql;

@@ -21,6 +21,9 @@ pub(super) async fn problem(ctx: &PgContext) -> Option<Problem> {
         let text = "archive_mode is on, but archive_command discards the WAL, so there is no point-in-time recovery";
         return (!is_standby).then(|| Problem::new(Topic::Setting, text));
     }
+    if crate::repository::only_reads(&ctx.config()).await {
+        return None;
+    }
     let name = match is_standby {
         true => ctx.archiving.state().leaders_last.clone(),
         false => row.try_get::<_, String>(1).ok(),

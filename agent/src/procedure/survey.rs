@@ -389,6 +389,8 @@ async fn server(
         let kept = report.lost_slots.drain(..);
         report.notes.extend(kept.map(|slot| format!("The consumer of slot {slot} must be connected and caught up, or the upgrade goes back.")));
     }
+    // The new leader upgrades the stanza of `garden.backup`, and the agent writes its own commands again.
+    let archives = archives && !crate::repository::is_gate(&command);
     if archives && config.commands.new_archive.is_none() {
         report.obstacles.push("the names of WAL files begin again after an upgrade: set garden.new_archive to a command that prepares the archive".to_owned());
     }

@@ -90,6 +90,9 @@ fn layers(section: &Section<'_>, variables: &GardenVariables) -> Vec<Layer> {
         else {
             continue;
         };
+        if key.starts_with("backup.") {
+            continue;
+        }
         let form = described.key.form;
         let layer = |origin: String, value: Value| Layer {
             origin,

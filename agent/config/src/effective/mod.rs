@@ -6,6 +6,7 @@
 //! both    ─▶ postgresql: local over dynamic ─┘
 //! ```
 
+mod backup;
 mod etcd;
 mod garden;
 mod methods;
@@ -75,6 +76,7 @@ pub(super) fn build(
         garden,
         pooler_authentication,
         commands,
+        backup: backup::build(&top, dynamic, variables, &scope),
         bootstrap: sections::bootstrap(local, &section("bootstrap")?)?,
         postgresql: postgres::build(&section("postgresql")?, dynamic, &scope)?,
         overrides: overrides::find(local, dynamic),

@@ -2,6 +2,8 @@
 
 mod password_files;
 
+pub(crate) use password_files::only_line;
+
 use super::env::{self, Captured};
 use super::error::ConfigError;
 use super::local::LocalConfig;

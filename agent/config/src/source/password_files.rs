@@ -111,7 +111,7 @@ fn wrong(origin: &str, key: &str, expected: String) -> ConfigError {
 }
 
 /// The only line of the file, without its line ending. The error completes a sentence about the file.
-fn only_line(path: &Path) -> Result<String, String> {
+pub(crate) fn only_line(path: &Path) -> Result<String, String> {
     let unreadable = |error| format!("cannot be read: {error}");
     // Opening a FIFO would block the agent.
     if !path.metadata().map_err(unreadable)?.is_file() {

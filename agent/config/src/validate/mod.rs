@@ -85,6 +85,14 @@ pub fn findings(local: &LocalConfig, options: ValidateOptions) -> Findings {
     let effective = local.effective(&local.bootstrap_dcs().unwrap_or_default());
     if let Ok((config, _)) = &effective {
         checker.pgpass(&config.postgresql);
+        let backup = &config.backup;
+        if let Some(problem) = backup
+            .problem
+            .clone()
+            .or_else(|| backup.unreadable_secret())
+        {
+            checker.object(problem);
+        }
     }
     let mut found = checker.found;
     match effective {

@@ -105,7 +105,7 @@ fn judge(before: &Map<String, Value>, after: &Map<String, Value>, insists: bool)
     if let Some(why) = rules::refusal(before, after) {
         return says(
             why,
-            "nothing was changed. Access rules that the members cannot read are refused, also with --force",
+            "nothing was changed. Mistakes in access rules and backup settings are refused, also with --force",
         );
     }
     let known = dynamic::problems(before);

@@ -7,6 +7,7 @@ mod earlier;
 pub mod guc;
 pub mod hba;
 pub(crate) mod limited;
+mod own_archive;
 mod pinned;
 pub mod settings;
 mod text;
@@ -166,9 +167,14 @@ pub async fn write(ctx: &PgContext, state: &ConfState) -> Result<Written, ConfEr
     let manages_names = state.sync_names.is_some()
         && ctx.cluster().is_synchronous()
         && !state.keep_existing_recovery;
+    let archiving = ctx.archiving.clone();
     let job = tokio::task::spawn_blocking(move || {
+        let pg = &config.postgresql;
+        std::fs::create_dir_all(&pg.config_dir).map_err(at("create", &pg.config_dir))?;
+        keep_base(pg)?;
+        let gives_way = own_archive::respect(&config, &mut server, &mut recovery);
+        archiving.state().has_own_restore = gives_way;
         if let Some(script) = script {
-            let pg = &config.postgresql;
             replace(pg, &pg.data_dir.join(limited::FILE), &script)?;
         }
         let mut written = write_files(&config, &state, &server, &recovery)?;
@@ -274,9 +280,7 @@ fn write_files(
     recovery: &Settings,
 ) -> Result<Written, ConfError> {
     let pg = &config.postgresql;
-    std::fs::create_dir_all(&pg.config_dir).map_err(at("create", &pg.config_dir))?;
     create_directories(pg, server);
-    keep_base(pg)?;
     let (mut changed, beside) = write_names_of_standby(pg, state)?;
     let text = match beside {
         Some(path) => {

@@ -20,6 +20,7 @@ pub mod walsender;
 
 pub(super) use garden_client::postgres::session::{KEEPALIVE, TCP_USER_TIMEOUT_MS, classify};
 pub use garden_client::postgres::user_of;
+pub(crate) use passfile::local_environment;
 pub use passfile::{conninfo, environment, has_password, local_conninfo};
 
 use super::context::PgContext;

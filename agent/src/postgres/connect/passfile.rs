@@ -43,6 +43,36 @@ pub async fn conninfo(
 
 /// A connection string for the superuser and the local server, which is passed to the operator's scripts.
 pub async fn local_conninfo(ctx: &PgContext) -> Result<String, ConnectError> {
+    let (config, (host, port)) = (ctx.config(), local_address(ctx).await?);
+    let pg = &config.postgresql;
+    write_secrets(pg, &[(host.clone(), port)]).await?;
+    Ok(target::local_conninfo(pg, &host, port))
+}
+
+/// The port, and libpq's variables for the superuser and the local server, for a program that takes no connection
+/// string. The password file is left alone, because a demotion may need it at the same time.
+pub(crate) async fn local_environment(
+    ctx: &PgContext,
+) -> Result<(u16, Vec<(OsString, OsString)>), ConnectError> {
+    let (config, (host, port)) = (ctx.config(), local_address(ctx).await?);
+    let pg = &config.postgresql;
+    let mut env: Vec<(OsString, OsString)> = vec![("PGHOST".into(), host.into())];
+    let password = pg.superuser.password.as_ref();
+    env.extend(password.map(|secret| ("PGPASSWORD".into(), secret.reveal().into())));
+    for (name, value) in &pg.superuser.options {
+        if name == "sslpassword" {
+            write(service_file(pg), target::services(pg).unwrap_or_default()).await?;
+            env.push(("PGSERVICEFILE".into(), service_file(pg).into()));
+            env.push(("PGSERVICE".into(), target::service(Role::Superuser).into()));
+        } else {
+            let variable = format!("PG{}", name.replace('_', "").to_uppercase());
+            env.push((variable.into(), value.into()));
+        }
+    }
+    Ok((port, env))
+}
+
+async fn local_address(ctx: &PgContext) -> Result<(String, u16), ConnectError> {
     let config = ctx.config();
     let pg = &config.postgresql;
     let found = target::local(ctx, pg.use_unix_socket).await;
@@ -54,13 +84,11 @@ pub async fn local_conninfo(ctx: &PgContext) -> Result<String, ConnectError> {
             .ok())
         .and_then(|(_, socket)| socket),
     };
-    let (host, port) = match socket.into_iter().chain(found).next() {
-        Some(Address::Socket(dir, port)) => (dir.to_string_lossy().into_owned(), port),
-        Some(Address::Tcp(host, port)) => (host, port),
-        None => return Err(ConnectError::NoAddress(String::from("no local address"))),
-    };
-    write_secrets(pg, &[(host.clone(), port)]).await?;
-    Ok(target::local_conninfo(pg, &host, port))
+    match socket.into_iter().chain(found).next() {
+        Some(Address::Socket(dir, port)) => Ok((dir.to_string_lossy().into_owned(), port)),
+        Some(Address::Tcp(host, port)) => Ok((host, port)),
+        None => Err(ConnectError::NoAddress(String::from("no local address"))),
+    }
 }
 
 /// What a program needs in its environment to use a connection string of this user.

@@ -296,7 +296,7 @@ fn section(credentials: &Credentials, role: Role) -> Option<String> {
     Some(format!("[{}]\n{KEY_PASSWORD}={password}\n", service(role)))
 }
 
-fn service(role: Role) -> &'static str {
+pub(super) fn service(role: Role) -> &'static str {
     match role {
         Role::Superuser => "garden-superuser",
         Role::Replication => "garden-replication",

@@ -23,6 +23,8 @@ pub(crate) struct State {
     pub accepted: bool,
     /// The last segment that another leader is known to have archived.
     pub leaders_last: Option<String>,
+    /// The `restore_command` of `garden.backup` is not in force, because PostgreSQL's own files configure an archive.
+    pub has_own_restore: bool,
     /// What this member reports to the others.
     pub report: Report,
 }

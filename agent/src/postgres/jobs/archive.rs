@@ -243,7 +243,7 @@ pub(crate) fn restore_command(ctx: &PgContext) -> Option<String> {
         .or(pg.recovery_conf.get("restore_command"))?;
     command
         .as_str()
-        .filter(|command| !command.is_empty())
+        .filter(|command| !command.is_empty() && !ctx.archiving.state().has_own_restore)
         .map(str::to_owned)
 }
 

@@ -1,6 +1,8 @@
 //! Backups and trial restores: what a repository holds, what is due, and what the agent reports about it.
 
 pub mod catalog;
+pub mod listing;
+pub mod ownership;
 pub mod schedule;
 pub mod state;
 

@@ -1,0 +1,82 @@
+//! Leaves out the settings that the agent supplies for `garden.backup` where PostgreSQL's own files have the
+//! operator's: `postgresql.base.conf`, what that includes, and `ALTER SYSTEM`. Does blocking I/O.
+
+use super::settings::Settings;
+use super::text::included_file;
+use crate::postgres::pgdata::conf_line::value_of;
+use garden_client::disk::read_small;
+use garden_config::AgentConfig;
+use garden_config::layout::BACKUP_READER_FILE;
+use std::collections::BTreeMap;
+use std::path::Path;
+
+const NAMES: [&str; 4] = [
+    "archive_command",
+    "archive_library",
+    "archive_timeout",
+    "restore_command",
+];
+
+/// PostgreSQL's limit for nested includes.
+const DEPTH: u32 = 10;
+
+/// Returns whether the supplied `restore_command` was left out.
+pub(super) fn respect(
+    config: &AgentConfig,
+    server: &mut Settings,
+    recovery: &mut Settings,
+) -> bool {
+    let (pg, supplied) = (&config.postgresql, &config.backup.supplied);
+    if supplied.is_empty() {
+        return false;
+    }
+    let mut is_set = BTreeMap::new();
+    scan(&pg.config_dir.join(included_file(pg)), DEPTH, &mut is_set);
+    let has_restore = is_set.get("restore_command") == Some(&true);
+    // The agent removes recovery settings from this file.
+    scan(&pg.data_dir.join("postgresql.auto.conf"), 0, &mut is_set);
+    let has = |name: &str| is_set.get(name) == Some(&true);
+    let has_archive = has("archive_command") || has("archive_library");
+    for (name, is_own) in [
+        ("archive_command", has_archive),
+        ("archive_timeout", has("archive_timeout")),
+    ] {
+        if is_own && supplied.contains(&name) {
+            server.remove(name);
+        }
+    }
+    let gives_way = (has_archive || has_restore) && supplied.contains(&"restore_command");
+    // An empty command keeps a standby from the archive during a failover, and another site's is the operator's.
+    let is_supplied = |command: &String| command.contains(BACKUP_READER_FILE);
+    if gives_way && recovery.get("restore_command").is_some_and(is_supplied) {
+        recovery.remove("restore_command");
+    }
+    gives_way
+}
+
+/// Notes for each name whether its last value is not empty. PostgreSQL reports files that cannot be read.
+fn scan(file: &Path, depth: u32, is_set: &mut BTreeMap<&'static str, bool>) {
+    let text = read_small(file).ok().flatten().unwrap_or_default();
+    let beside = |name: &str| file.with_file_name("").join(name);
+    for line in String::from_utf8_lossy(&text).lines() {
+        for name in NAMES {
+            // A value that begins with an escaped quote looks empty to `value_of`.
+            let is_empty = |value: &str| value.is_empty() && !line.contains("'''");
+            is_set.extend(value_of(name, line).map(|value| (name, !is_empty(value))));
+        }
+        let Some(depth) = depth.checked_sub(1) else {
+            continue;
+        };
+        let single = value_of("include", line).or(value_of("include_if_exists", line));
+        let mut files = Vec::from_iter(single.map(beside));
+        let entries = value_of("include_dir", line).and_then(|dir| beside(dir).read_dir().ok());
+        let entries = entries
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.path());
+        files.extend(entries.filter(|path| path.extension().is_some_and(|end| end == "conf")));
+        files.sort();
+        files.iter().for_each(|file| scan(file, depth, is_set));
+    }
+}

@@ -1,0 +1,217 @@
+//! Makes and restores backups.
+//!
+//! A backup to the disk of the data ends when that disk gets crowded. The worst case: the disk fills by what pgBackRest
+//! writes between two checks, which is far less than the reserve.
+
+use super::run::Call;
+use super::{Repository, blocking};
+use crate::postgres::pgdata::has_room;
+use crate::postgres::{PgContext, connect};
+use anyhow::{Result, anyhow, bail};
+use garden_config::Location;
+use garden_report::backup::Kind;
+use std::ffi::OsString;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+
+/// A checkpoint on a slow disk copies nothing for minutes.
+const STALL_LIMIT: Duration = Duration::from_secs(600);
+
+const ROOM_EVERY: Duration = Duration::from_millis(100);
+
+/// How far a backup or a restore has come. Both numbers are estimates from pgBackRest's rounded figures.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Progress {
+    /// The bytes of the finished files.
+    pub done_bytes: u64,
+    /// The bytes of all files that are copied.
+    pub total_bytes: u64,
+}
+
+/// The size and the percentage in a line such as `backup file /a (bundle 2/184, 8KB, 99.92%) checksum 85`.
+fn measured(line: &str) -> Option<(f64, f64)> {
+    let mut figures = line.rsplit_once("%)")?.0.rsplit(['(', ' ']);
+    let percent: f64 = figures.next()?.parse().ok()?;
+    let size = figures.next()?.strip_suffix("B,")?;
+    let number = size.trim_end_matches(char::is_alphabetic);
+    let power = ["", "K", "M", "G", "T"]
+        .iter()
+        .position(|unit| size.get(number.len()..) == Some(*unit))?;
+    Some((
+        number.parse::<f64>().ok()? * (1_u64 << (10 * power)) as f64,
+        percent,
+    ))
+}
+
+async fn copy(
+    mut call: Call,
+    progress: &(dyn Fn(Progress) + Sync),
+    cancel: &CancellationToken,
+) -> Result<()> {
+    call.tool = call.tool.arg("--log-level-console=detail");
+    call.stall_limit = STALL_LIMIT;
+    let mut done = 0.0;
+    let mut read = |line: &str| match (line.split_once("WARN: "), measured(line)) {
+        (Some((_, warning)), _) => tracing::warn!("pgBackRest: {}", warning.trim_end()),
+        (None, Some((bytes, percent))) => {
+            done += bytes;
+            progress(Progress {
+                done_bytes: done as u64,
+                total_bytes: (done * 100.0 / percent.max(0.01)) as u64,
+            });
+        }
+        (None, None) => {}
+    };
+    call.run(&mut read, cancel).await.map(drop)
+}
+
+/// `--name=PATH`.
+pub(super) fn path_option(name: &str, path: &Path) -> OsString {
+    let mut option = OsString::from(format!("--{name}="));
+    option.push(path);
+    option
+}
+
+impl Repository {
+    /// Makes a backup of the local primary, and then removes the expired ones. The cluster must be the writer.
+    ///
+    /// # Errors
+    /// When no backup was made, or the expired ones could not be removed.
+    pub async fn backup(
+        &self,
+        ctx: &PgContext,
+        kind: Kind,
+        progress: &(dyn Fn(Progress) + Sync),
+        cancel: &CancellationToken,
+    ) -> Result<()> {
+        let (config, data_dir) = (ctx.config(), ctx.data_dir());
+        let pg = &config.postgresql;
+        let (port, environment) = connect::local_environment(ctx).await?;
+        let kind = match kind {
+            Kind::Full => "--type=full",
+            Kind::Incremental => "--type=diff",
+        };
+        let port = format!("--pg1-port={port}");
+        let user = format!("--pg1-user={}", connect::user_of(&pg.superuser));
+        let database = format!("--pg1-database={}", pg.database);
+        let mut call = self
+            .call(&["backup", kind, &port, &user, &database])
+            .await?;
+        // The session is idle while the files are copied.
+        let mut options = String::from("-c statement_timeout=0");
+        if ctx.major_version().await? >= 14 {
+            options.push_str(" -c idle_session_timeout=0");
+        }
+        call.tool = call.tool.arg(path_option("pg1-path", &data_dir));
+        call.tool = call.tool.envs(environment).env("PGOPTIONS", options);
+        let failed =
+            |error: anyhow::Error| anyhow!("the backup to {} has failed: {error:#}", self.location);
+        let Some(dir) = self.directory_beside(data_dir).await.map_err(failed)? else {
+            return copy(call, progress, cancel).await.map_err(failed);
+        };
+        let crowded = tokio::select! {
+            result = until_crowded(&dir) => result,
+            result = copy(call, progress, cancel) => return result.map_err(failed),
+        };
+        self.remove_unfinished(&dir).await;
+        crowded.map_err(failed)
+    }
+
+    /// The repository's directory, if it is on the file system of the data or of the WAL.
+    async fn directory_beside(&self, data_dir: PathBuf) -> Result<Option<PathBuf>> {
+        let Location::Directory(dir) = self.location.clone() else {
+            return Ok(None);
+        };
+        blocking(move || {
+            let device = |path: &Path| fs::metadata(path).map(|meta| meta.dev());
+            let own = [device(&data_dir)?, device(&data_dir.join("pg_wal"))?];
+            Ok(own.contains(&device(&dir)?).then_some(dir))
+        })
+        .await
+    }
+
+    /// Removes the backups without a manifest, as pgBackRest does only when it makes the next one.
+    async fn remove_unfinished(&self, dir: &Path) {
+        let backups = dir.join("backup").join(&self.stanza);
+        let removed = blocking(move || {
+            // Killed workers finish their last write.
+            std::thread::sleep(ROOM_EVERY);
+            for entry in fs::read_dir(backups)? {
+                let path = entry?.path();
+                let is_begun = path.join("backup.manifest.copy").exists() && !path.is_symlink();
+                if is_begun && !path.join("backup.manifest").try_exists()? {
+                    fs::remove_dir_all(path)?;
+                }
+            }
+            Ok(())
+        });
+        if let Err(error) = removed.await {
+            tracing::warn!("cannot remove an unfinished backup: {error:#}");
+        }
+    }
+
+    /// Writes the files of a backup into the empty directory `dir`, with recovery settings that the caller must replace.
+    /// Tablespaces go below `tablespaces`, or else to their original places.
+    ///
+    /// # Errors
+    /// When the files are not complete.
+    pub async fn restore(
+        &self,
+        label: &str,
+        dir: &Path,
+        tablespaces: Option<&Path>,
+        progress: &(dyn Fn(Progress) + Sync),
+        cancel: &CancellationToken,
+    ) -> Result<()> {
+        // Newer versions would compare the backup with the latest timeline, which may be foreign.
+        let set = format!("--set={label}");
+        let mut call = self
+            .call(&["restore", &set, "--target-timeline=current"])
+            .await?;
+        let places = [("pg1-path", Some(dir)), ("tablespace-map-all", tablespaces)];
+        let places = places.map(|(name, path)| path.map(|path| path_option(name, path)));
+        call.tool.args.extend(places.into_iter().flatten());
+        let restored = copy(call, progress, cancel).await;
+        restored
+            .map_err(|error| anyhow!("cannot restore {label} from {}: {error:#}", self.location))
+    }
+}
+
+/// Ends only with an error.
+async fn until_crowded(dir: &Path) -> Result<()> {
+    loop {
+        let asked = dir.to_owned();
+        if !blocking(move || Ok(has_room(&asked, 0)?)).await? {
+            bail!(
+                "it is on the disk of the data, which is nearly full. Free space, lower garden.backup.keep, or move the repository"
+            );
+        }
+        tokio::time::sleep(ROOM_EVERY).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_and_percentages_are_read_from_the_log() {
+        for (line, expected) in [
+            (
+                "backup file /a (bundle 2/18, 8KB, 99.92%) checksum 8",
+                Some((8192.0, 99.92)),
+            ),
+            (
+                "restore file /a (b) (1.5MB, 3.00%) checksum 8",
+                Some((1_572_864.0, 3.0)),
+            ),
+            ("restore file /a (3B, 100.00%)", Some((3.0, 100.0))),
+            ("full backup size = 21.9MB, file total = 964", None),
+        ] {
+            assert_eq!(measured(line), expected, "{line}");
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Everything that speaks to pgBackRest.
+//!
+//! ```text
+//! garden.backup ─▶ pgbackrest.conf ─▶ catalog, timelines, backup, restore
+//! /backup_token ─▶ claim, follow ─▶ the member's note ─▶ archive-push ─▶ pgBackRest, if the repository's record agrees
+//! ```
+//!
+//! Each call can be cancelled, dies with the agent, and ends when it makes no progress. The worst case: while the
+//! repository or its record cannot be read, nothing is archived, and the primary keeps its WAL.
+
+mod claim;
+mod conf;
+mod copy;
+mod failure;
+pub mod gate;
+mod notes;
+mod read;
+mod run;
+mod settings;
+
+pub use copy::Progress;
+pub use settings::{is_gate, supply};
+
+use anyhow::{Result, bail, ensure};
+use garden_config::backup::Syntax;
+use garden_config::layout::with_suffix;
+use garden_config::{AgentConfig, Backup, Location};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// Variables override pgBackRest's file. These would lead to another repository than the one that is reported.
+const OVERRIDES: [&str; 4] = [
+    "PGBACKREST_REPO1_PATH",
+    "PGBACKREST_REPO1_TYPE",
+    "PGBACKREST_REPO1_S3_BUCKET",
+    "PGBACKREST_REPO1_HOST",
+];
+
+/// One stanza of a repository. Creating it does no I/O, and a clone is cheap.
+#[derive(Clone, Debug)]
+pub struct Repository {
+    settings: Arc<Backup>,
+    location: Location,
+    stanza: String,
+    /// The directory of pgBackRest's file and its locks.
+    home: PathBuf,
+}
+
+impl Repository {
+    /// The member's own repository, if it has one. Only the agent may use this, because PostgreSQL's commands read the
+    /// same file.
+    ///
+    /// # Errors
+    /// A mistake in `garden.backup`.
+    pub fn of(config: &AgentConfig) -> Result<Option<Self>> {
+        let backup = &config.backup;
+        if backup.repository.is_none() && backup.problem.is_none() {
+            return Ok(None);
+        }
+        Self::at(backup, &backup.stanza, &home(&config.postgresql.data_dir)).map(Some)
+    }
+
+    /// A repository that is only read, with pgBackRest's file in `work`.
+    ///
+    /// # Errors
+    /// A mistake in the settings.
+    pub fn at(backup: &Backup, stanza: &str, work: &Path) -> Result<Self> {
+        if let Some(problem) = &backup.problem {
+            bail!("{problem}");
+        }
+        let Some(location) = backup.repository.clone() else {
+            bail!("garden.backup.repository is not set");
+        };
+        let expected = Syntax::Stanza.expected();
+        ensure!(
+            Syntax::Stanza.accepts(stanza),
+            "stanza {stanza:?}: expected {expected}"
+        );
+        if let Some(name) = OVERRIDES.iter().find(|it| std::env::var_os(it).is_some()) {
+            bail!("the variable {name} would override the repository {location}: unset it");
+        }
+        Ok(Self {
+            settings: Arc::new(backup.clone()),
+            location,
+            stanza: stanza.to_owned(),
+            home: std::path::absolute(work)?,
+        })
+    }
+
+    /// Where it is.
+    pub fn location(&self) -> &Location {
+        &self.location
+    }
+
+    /// The name of the cluster in it.
+    pub fn stanza(&self) -> &str {
+        &self.stanza
+    }
+
+    /// The `restore_command` for any data directory. It works after the first call that has read the repository.
+    pub fn restore_command(&self) -> String {
+        settings::archive_get(&self.home, &self.stanza)
+    }
+}
+
+/// `DATA_DIR.garden`.
+fn home(data_dir: &Path) -> PathBuf {
+    with_suffix(data_dir, "garden")
+}
+
+/// Whether this member's cluster is known to archive nothing, because another one writes to the repository.
+pub(crate) async fn only_reads(config: &AgentConfig) -> bool {
+    let home = home(&config.postgresql.data_dir);
+    let is_marked = move || notes::reader(&home).is_ok_and(|owner| owner.is_some());
+    config.backup.supplied.contains(&"archive_command")
+        && garden_client::disk::on_disk(is_marked).await == Some(true)
+}
+
+/// Runs file operations in another thread. A shared directory may hang, so they have a limit.
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    let limit = std::time::Duration::from_secs(30);
+    match tokio::time::timeout(limit, tokio::task::spawn_blocking(work)).await {
+        Ok(result) => result?,
+        Err(_) => bail!("the disk does not respond"),
+    }
+}

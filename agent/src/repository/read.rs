@@ -1,0 +1,148 @@
+//! Reads a repository.
+
+use super::run::Call;
+use super::{Repository, blocking, failure, notes};
+use anyhow::{Context, Result, anyhow};
+use garden_report::backup::catalog::{ArchivedTimeline, Catalog, Dropped, OwnerRecord};
+use garden_report::backup::listing::Listing;
+use proto::ids::SystemId;
+use proto::time::WallTime;
+use proto::wal::TimelineHistory;
+use serde::Deserialize;
+use std::collections::BTreeMap;
+use tokio_util::sync::CancellationToken;
+
+/// The path of the [`OwnerRecord`]. It is not encrypted, and `stanza-delete` removes it.
+pub(super) fn record_path(stanza: &str) -> String {
+    format!("archive/{stanza}/garden.json")
+}
+
+/// The arguments before that path in the call that prints the record.
+pub(super) const GET_RECORD: [&str; 3] = ["repo-get", "--raw", "--ignore-missing"];
+
+/// Runs that call.
+pub(super) async fn record(
+    mut call: Call,
+    stanza: &str,
+    cancel: &CancellationToken,
+) -> Result<Option<OwnerRecord>> {
+    let path = record_path(stanza);
+    call.tool = call.tool.arg(&path);
+    let found = call.text(cancel).await?;
+    let found = found.map(|text| serde_json::from_str(&text)).transpose();
+    found.with_context(|| {
+        format!("{path} is damaged: remove it, and run `gardenctl backup take-over`")
+    })
+}
+
+#[derive(Deserialize)]
+struct File {
+    time: i64,
+}
+
+/// One file in the output of `repo-ls`: `,"PATH":{"type":"file","size":1,"time":2}`.
+fn listed(piece: &str) -> Option<(String, WallTime)> {
+    let object = format!("{{{}}}", piece.get(1..)?);
+    let (path, file) = serde_json::from_str::<BTreeMap<String, File>>(&object)
+        .ok()?
+        .pop_first()?;
+    Some((path, WallTime(file.time.saturating_mul(1000))))
+}
+
+impl Repository {
+    fn unreadable(&self, error: anyhow::Error) -> anyhow::Error {
+        anyhow!("cannot read the repository {}: {error:#}", self.location)
+    }
+
+    /// The backups and databases of the stanza; none if it does not exist.
+    ///
+    /// # Errors
+    /// When the repository cannot be read.
+    pub async fn catalog(&self, cancel: &CancellationToken) -> Result<Catalog> {
+        let read = async {
+            let call = self.request(&["info", "--output=json"]).await?;
+            let json = call.text(cancel).await?.unwrap_or_default();
+            Catalog::parse(&json)
+                .map_err(|said| anyhow!("{}", failure::explain(&said, &call.secrets)))
+        };
+        read.await.map_err(|error| self.unreadable(error))
+    }
+
+    /// The record that names the writing cluster, if there is one.
+    ///
+    /// # Errors
+    /// When the repository cannot be read.
+    pub async fn owner(&self, cancel: &CancellationToken) -> Result<Option<OwnerRecord>> {
+        let read = async { record(self.request(&GET_RECORD).await?, &self.stanza, cancel).await };
+        read.await.map_err(|error| self.unreadable(error))
+    }
+
+    /// The last segment that `wal_limit` has made this member drop. This needs no repository.
+    ///
+    /// # Errors
+    /// When the note cannot be read.
+    pub async fn dropped(&self) -> Result<Option<Dropped>> {
+        let home = self.home.clone();
+        blocking(move || notes::dropped(&home)).await
+    }
+
+    /// The timelines of the stanza's current database, in ascending order. This lists all their files.
+    ///
+    /// # Errors
+    /// When the repository cannot be read.
+    pub async fn timelines(&self, cancel: &CancellationToken) -> Result<Vec<ArchivedTimeline>> {
+        let catalog = self.catalog(cancel).await?;
+        match catalog.current() {
+            Some(current) => self.timelines_in(&catalog, current.system, cancel).await,
+            None => Ok(Vec::new()),
+        }
+    }
+
+    /// [`Self::timelines`] for any system that the catalog knows.
+    ///
+    /// # Errors
+    /// When the repository cannot be read.
+    pub async fn timelines_of(
+        &self,
+        system: SystemId,
+        cancel: &CancellationToken,
+    ) -> Result<Vec<ArchivedTimeline>> {
+        self.timelines_in(&self.catalog(cancel).await?, system, cancel)
+            .await
+    }
+
+    pub(super) async fn timelines_in(
+        &self,
+        catalog: &Catalog,
+        system: SystemId,
+        cancel: &CancellationToken,
+    ) -> Result<Vec<ArchivedTimeline>> {
+        let mut listing = Listing::default();
+        let mut histories = Vec::new();
+        let read = async {
+            for database in catalog.databases.iter().filter(|db| db.system == system) {
+                let dir = format!("archive/{}/{}", self.stanza, database.directory);
+                let mut call = self
+                    .request(&["repo-ls", "--recurse", "--output=json", &dir])
+                    .await?;
+                call.separator = b'}';
+                let mut add = |piece: &str| {
+                    if let Some((path, at)) = listed(piece) {
+                        listing.add(&format!("{dir}/{path}"), at);
+                    }
+                };
+                call.run(&mut add, cancel).await?;
+            }
+            let files = listing.history_files();
+            let files = Vec::from_iter(files.map(|(timeline, path)| (timeline, path.to_owned())));
+            for (timeline, path) in files {
+                let call = self.request(&["repo-get", &path]).await?;
+                let text = call.text(cancel).await?.unwrap_or_default();
+                histories.push(TimelineHistory::parse(timeline, &text).context(path)?);
+            }
+            anyhow::Ok(())
+        };
+        read.await.map_err(|error| self.unreadable(error))?;
+        Ok(listing.finish(histories))
+    }
+}
