@@ -35,6 +35,7 @@ pub mod hangup;
 pub mod journal;
 pub mod log;
 mod procedure;
+mod recovery;
 pub mod systemd;
 pub mod watchdog;
 

@@ -255,6 +255,8 @@ pub struct CustomMethod {
     pub name: String,
     /// The command, split into words.
     pub command: Vec<String>,
+    /// This is the built-in bootstrap method `backup`, and `command` has only the options of `garden-agent recover`.
+    pub recovers: bool,
     /// Pass none of the standard parameters.
     pub no_params: bool,
     /// The method works without a running member to clone from.

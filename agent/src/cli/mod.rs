@@ -5,6 +5,7 @@ pub mod args;
 pub mod check;
 pub mod describe;
 pub mod exit;
+pub mod recover;
 pub mod run;
 
 use std::ffi::OsStr;

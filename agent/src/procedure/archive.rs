@@ -1,8 +1,8 @@
 //! Waits until the archive has all WAL that the primary and its predecessors have written so far.
 
-use super::programs::Programs;
 use crate::postgres::connect;
 use crate::postgres::context::Archiving;
+use crate::recovery::Programs;
 use anyhow::{Result, bail, ensure};
 use proto::wal::Timeline;
 use std::time::{Duration, Instant};

@@ -1,9 +1,9 @@
 //! Carries the configuration and the certificates over to the new data directory, which `pg_upgrade` leaves to the
 //! operator. A restored directory gets them too, because those in the backup may be outdated or another member's.
 
-use super::directories;
-use super::state::{State, create_private};
+use super::state::State;
 use crate::postgres::pgdata::own_files;
+use crate::recovery::{create_private, remove};
 use anyhow::{Context, Result};
 use garden_config::layout::{Layout, Move, OWN_FILES, beside};
 use std::path::Path;
@@ -37,7 +37,7 @@ pub(super) fn save_for_clone(state: &State, layout: &Layout) -> Result<()> {
         true => state.before(),
         false => state.old.data_dir.clone(),
     };
-    directories::remove(&saved)?;
+    remove(&saved)?;
     if !old.join("PG_VERSION").exists() {
         return Ok(());
     }

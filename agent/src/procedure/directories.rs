@@ -1,12 +1,12 @@
 //! Exchanges the old and the new data directory. Which directories exist shows how far an earlier attempt has come.
 
-use super::state::{Places, State, create_private};
+use super::state::{Places, State};
 use crate::postgres::pgdata::{look, own_files, remove_durably, sync_parent};
+use crate::recovery::{create_private, remove};
 use anyhow::{Context, Result};
 use garden_config::layout::{MOVE_FILE, OWN_FILES, PROCEDURE_FILE, beside};
 use proto::core::seen::DataDir;
 use std::fs;
-use std::io::ErrorKind;
 use std::path::Path;
 
 fn rename(from: &Path, to: &Path) -> Result<()> {
@@ -19,14 +19,6 @@ fn set_aside(dir: &Path, aside: &Path) -> Result<()> {
     match !aside.exists() && dir.exists() {
         true => rename(dir, aside),
         false => create_private(aside),
-    }
-}
-
-/// Removes a directory with its content, if it exists. Symbolic links are not followed.
-pub(super) fn remove(dir: &Path) -> Result<()> {
-    match fs::remove_dir_all(dir) {
-        Err(err) if err.kind() == ErrorKind::NotFound => Ok(()),
-        removed => removed.with_context(|| format!("could not remove {}", dir.display())),
     }
 }
 
@@ -96,27 +88,6 @@ fn relink_wal(state: &State) -> Result<()> {
         }
     }
     Ok(())
-}
-
-/// Gives a restored backup its own WAL directory. A link in the backup leads to that of a running server.
-pub(super) fn stage_wal(state: &State) -> Result<()> {
-    let inside = state.staging().join("pg_wal");
-    if inside.is_symlink() {
-        fs::remove_file(&inside)?;
-    }
-    create_private(&inside)?;
-    let Some(wal) = state.wal() else {
-        return Ok(());
-    };
-    create_private(&wal.staging)?;
-    for entry in fs::read_dir(&inside)? {
-        let entry = entry?;
-        if entry.file_type()?.is_file() {
-            fs::copy(entry.path(), wal.staging.join(entry.file_name()))?;
-        }
-    }
-    remove(&inside)?;
-    Ok(own_files::link(&wal.staging, &inside)?)
 }
 
 /// Removes the new data before it was used.

@@ -7,9 +7,6 @@
 mod archive;
 mod config_files;
 mod directories;
-mod examine;
-mod private;
-mod programs;
 mod rehearsal;
 mod restore;
 mod review;

@@ -1,12 +1,13 @@
 //! Tries an upgrade on scratch clusters. `pg_upgrade --check` is not enough: it accepts a view on a catalog column that
 //! the new version lacks, and it says nothing about the time.
 
-use super::private::Private;
-use super::programs::Programs;
-use super::state::{State, create_private};
-use super::{config_files, directories, upgrade};
+use super::state::State;
+use super::{config_files, upgrade};
 use crate::postgres::connect::{self, Role};
 use crate::postgres::upkeep;
+use crate::recovery::Private;
+use crate::recovery::Programs;
+use crate::recovery::{self, create_private};
 use anyhow::{Context, Result};
 use garden_config::layout::{Layout, with_suffix};
 use proto::procedure::Report;
@@ -55,7 +56,7 @@ pub(super) async fn rehearse(
     let result = work.await;
     let (first, second) = (old.stop().await, new.discard().await);
     first.and(second)?;
-    directories::remove(&state.work())?;
+    recovery::remove(&state.work())?;
     for dir in new_parents {
         // It stays if something else uses it by now.
         let _ = std::fs::remove_dir(dir);

@@ -1,9 +1,10 @@
 //! The last step on the new leader: collects statistics, and reports what is left for the operator.
 
-use super::programs::Programs;
-use super::{archive, examine};
+use super::archive;
 use crate::postgres::{connect, upkeep};
 use crate::preflight::profile::{COLLATIONS, DEFAULT_COLLATION};
+use crate::recovery::Programs;
+use crate::recovery::examine;
 use anyhow::{Context, Result};
 use proto::procedure::{Procedure, Report};
 

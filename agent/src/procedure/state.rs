@@ -1,11 +1,11 @@
 //! What a member stores about a procedure, in `DATA_DIR.garden`. It survives a reboot.
 
-use crate::postgres::pgdata::{remove_durably, sync_parent, write_durably};
+use crate::postgres::pgdata::{remove_durably, write_durably};
+use crate::recovery::create_private;
 use anyhow::{Context, Result};
 use garden_config::layout::{self, Layout, MOVE_FILE, Move, PROCEDURE_FILE, beside, with_suffix};
 use proto::procedure::Report;
 use serde::{Deserialize, Serialize};
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 /// What the staged directory contains. It is `Nothing` while a program changes the directory.
@@ -164,20 +164,6 @@ impl State {
             wal_dir: None,
         }
     }
-}
-
-/// Creates a directory and its missing parents durably. Only this user may enter the directory itself.
-pub(super) fn create_private(dir: &Path) -> Result<()> {
-    let missing: Vec<&Path> = dir.ancestors().take_while(|dir| !dir.exists()).collect();
-    for path in missing.into_iter().rev() {
-        let mode = if path == dir { 0o700 } else { 0o755 };
-        let created = std::fs::DirBuilder::new()
-            .mode(mode)
-            .create(path)
-            .and_then(|()| sync_parent(path));
-        created.with_context(|| format!("could not create {}", path.display()))?;
-    }
-    Ok(())
 }
 
 fn write(data_dir: &Path, name: &str, value: &impl Serialize) -> Result<()> {

@@ -1,15 +1,15 @@
 //! Carries out the steps that change this member's files or take long.
 
-use super::programs::Programs;
 use super::state::State;
 use super::{archive, config_files, directories, restore, review, survey, upgrade};
 use crate::postgres::pgdata::kept;
 use crate::postgres::{PgContext, connect};
+use crate::recovery::Programs;
 use anyhow::{Context, Result, bail, ensure};
 use garden_config::layout::Layout;
 use garden_config::{Loader, LocalConfig};
 use proto::dcs::ClusterView;
-use proto::procedure::{Goal, Procedure, Report, Stage, Step};
+use proto::procedure::{Goal, Procedure, Recovery, Report, Stage, Step};
 use proto::wal::Lsn;
 use std::path::Path;
 
@@ -21,7 +21,7 @@ const POSITION: &str = "SELECT (GREATEST(pg_catalog.pg_last_wal_receive_lsn(), p
 pub struct Order {
     /// The step.
     pub step: Step,
-    /// `None` for [`Step::Survey`].
+    /// `None` for [`Step::Survey`] and [`Step::Plan`].
     pub procedure: Option<Procedure>,
     /// The cluster's keys.
     pub view: ClusterView,
@@ -52,16 +52,24 @@ pub(super) async fn carry_out(programs: &Programs, order: &Order) -> Result<Repo
         (Step::Survey(goal), _) => {
             return survey::survey(programs, &local, goal, &order.view).await;
         }
+        (Step::Plan(time, options), _) => {
+            return restore::plan(programs, &order.view, (time, options)).await;
+        }
         (_, procedure) => procedure.as_ref().context("no procedure is in progress")?,
     };
     let data_dir = local.data_dir().context("postgresql.data_dir is not set")?;
     match (State::read(&data_dir)?, order.step) {
         // The primary archives for another member's copy even if it could not take part in the replacement.
         (_, Step::Archive) => {
+            let position = restore::written(programs).await.ok();
             let timeline = archive::catch_up(programs).await?;
             if let (Some(timeline), Goal::Restore(_)) = (timeline, procedure.goal) {
                 archive::await_former_leaders(programs, timeline).await?;
             }
+            return Ok(Report {
+                position,
+                ..Report::default()
+            });
         }
         (Some(state), _) if state.id == procedure.id => {
             return with_state(programs, order, procedure, &local, state).await;
@@ -113,11 +121,15 @@ async fn with_state(
         (Step::Room(bytes), ..) => survey::room(state, bytes)?,
         (Step::Create, false, Goal::Upgrade(_)) => upgrade::create(programs, state).await?,
         (Step::Create, false, Goal::Restore(time)) => {
-            return restore::create(programs, state, time, procedure.system).await;
+            return restore::create(programs, state, &order.view, (time, Recovery::default()))
+                .await;
+        }
+        (Step::Recover(options), false, Goal::Restore(time)) => {
+            return restore::create(programs, state, &order.view, (time, options)).await;
         }
         (Step::Seal, false, Goal::Restore(_)) => restore::seal(programs, state).await?,
         (Step::Convert, true, Goal::Upgrade(_)) => return upgrade::convert(programs, state).await,
-        (Step::Convert, true, Goal::Restore(_)) => return restore::convert(state),
+        (Step::Convert, true, Goal::Restore(_)) => return restore::convert(state, &order.view),
         (Step::Switch, true, _) => switch(programs, procedure, state).await?,
         (Step::SwitchBack, true, _) => return switch_back(programs, procedure, state).await,
         (Step::Switch, false, _) if state.switched => {}

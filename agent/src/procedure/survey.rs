@@ -1,9 +1,10 @@
 //! Finds what would make a procedure fail on this member, before anything stops.
 
-use super::programs::Programs;
 use super::state::{Places, State};
 use super::{archive, directories, rehearsal};
 use crate::postgres::{PgContext, connect, pgdata};
+use crate::recovery::examine::texts;
+use crate::recovery::{self, Programs};
 use anyhow::{Context, Result, ensure};
 use garden_config::layout::{Layout, Move};
 use garden_config::{AgentConfig, LocalConfig, ReplicaMethod};
@@ -56,7 +57,9 @@ fn initial(config: &AgentConfig, new: Layout) -> State {
 pub async fn obstacles_to_a_restore(ctx: &PgContext) -> Vec<String> {
     let config = ctx.config();
     let find = move || {
-        config.commands.restore_method.as_ref()?;
+        if config.commands.restore_method.is_none() && config.backup.repository.is_none() {
+            return None;
+        }
         let state = initial(&config, Layout::of(&config.postgresql));
         if State::read(&state.old.data_dir).ok()?.is_some() {
             return None;
@@ -115,13 +118,7 @@ pub(super) fn room(state: &State, bytes: u64) -> Result<()> {
         .iter()
         .map(|dir| (dir, directories::size(dir)));
     for (dir, bytes) in wal.chain([(&state.old.data_dir, bytes)]) {
-        let dir = existing(dir);
-        ensure!(
-            pgdata::has_room(dir, bytes)?,
-            "{} lacks room for {} MB of new data beside the old, and a reserve of 5%",
-            dir.display(),
-            bytes >> 20
-        );
+        recovery::fits(dir, bytes)?;
     }
     Ok(())
 }
@@ -309,14 +306,14 @@ fn settings(
     let mut found = Vec::new();
     if let Err(err) = is_reloaded(config, local) {
         found.push(format!("{err:#}"));
-    } else if !goal.is_upgrade()
-        && !config
-            .commands
-            .restore_method
-            .as_ref()
-            .is_some_and(|method| method.reveal().contains("DATA_DIR"))
-    {
-        found.push("set garden.restore_method to a command that restores a backup from before $TARGET_TIME into $DATA_DIR".to_owned());
+    } else if !goal.is_upgrade() {
+        found.extend(match &config.commands.restore_method {
+            None if config.backup.repository.is_none() && config.backup.problem.is_none() => Some(super::restore::NO_SOURCE.to_owned()),
+            Some(method) if !method.reveal().contains("DATA_DIR") => Some(
+                "set garden.restore_method to a command that restores a backup from before $TARGET_TIME into $DATA_DIR".to_owned(),
+            ),
+            _ => None,
+        });
     }
     if State::read(&state.old.data_dir)?.is_some() {
         found.push(format!(
@@ -337,15 +334,6 @@ fn settings(
         }
     }
     Ok(found)
-}
-
-pub(super) async fn texts(client: &Client, query: &str) -> Result<Vec<String>> {
-    Ok(client
-        .query(query, &[])
-        .await?
-        .iter()
-        .map(|row| row.try_get(0))
-        .collect::<Result<_, _>>()?)
 }
 
 /// Checks the running server, and returns whether it is a primary.

@@ -1,11 +1,11 @@
 //! Runs `initdb` and `pg_upgrade`, in the same way for the rehearsal and for the real upgrade.
 
-use super::private::{PORT, Private, tail};
-use super::programs::Programs;
 use super::state::{Staged, State};
 use super::{config_files, directories};
 use crate::postgres::tool::{self, Tool};
 use crate::postgres::{conf, connect, pgdata};
+use crate::recovery::Programs;
+use crate::recovery::{PORT, Private, tail};
 use anyhow::{Context, Result, bail};
 use garden_config::layout::Layout;
 use proto::procedure::Report;

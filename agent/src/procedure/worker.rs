@@ -1,8 +1,8 @@
 //! Runs one step at a time, independently of the connection that has requested it.
 
-use super::programs::Programs;
 use super::steps::{Order, carry_out};
 use crate::postgres::PgContext;
+use crate::recovery::Programs;
 use proto::procedure::{Goal, Report, Step};
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -48,11 +48,7 @@ impl Worker {
             }
         }
         let running = self.0.get_or_insert_with(|| {
-            let programs = Programs {
-                ctx: ctx.clone(),
-                cancel: Default::default(),
-                activity: Default::default(),
-            };
+            let programs = Programs::new(ctx.clone());
             let (own, runtime) = (programs.clone(), tokio::runtime::Handle::current());
             // Steps block on the disk, which must not stall health checks.
             let task =

@@ -111,7 +111,7 @@ impl Repository {
             .await
     }
 
-    pub(super) async fn timelines_in(
+    pub(crate) async fn timelines_in(
         &self,
         catalog: &Catalog,
         system: SystemId,

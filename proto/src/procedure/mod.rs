@@ -151,7 +151,9 @@ impl Procedure {
         let creates = *member == self.origin && !self.back;
         match (step, self.stage) {
             (Step::Begin, Prepare) | (Step::Abstain | Step::Park, Stop) => true,
-            (Step::Create | Step::Seal, Prepare) | (Step::Convert, Stop) => creates,
+            (Step::Create | Step::Recover(_) | Step::Seal, Prepare) | (Step::Convert, Stop) => {
+                creates
+            }
             (Step::Switch, Stop) => creates && self.goal.is_upgrade(),
             (Step::Switch, Start | Done) => !self.back,
             (Step::SwitchBack, Start | Done) => self.back,
@@ -167,9 +169,11 @@ impl Procedure {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Step {
-    /// Look for obstacles, and rehearse an upgrade. This is the only step before `/procedure` exists; it needs
+    /// Look for obstacles, and rehearse an upgrade. This step comes before `/procedure` exists; it needs
     /// `/rehearsal` instead.
     Survey(Goal),
+    /// Find the backup for a restore to this time. It changes nothing, and precedes `/procedure`, too.
+    Plan(i64, Recovery),
     /// Confirm that the member takes part, and report which data it has.
     Status,
     /// Record the old and the new paths.
@@ -180,6 +184,8 @@ pub enum Step {
     Archive,
     /// Create the new data directory: empty for an upgrade, or recovered to the target of a restore.
     Create,
+    /// [`Self::Create`] for a restore, with options.
+    Recover(Recovery),
     /// Stop the server that shows the restored data.
     Seal,
     /// Behave as if the tag `nofailover` were set, for [`ABSTENTION`].
@@ -202,6 +208,18 @@ pub enum Step {
     End,
 }
 
+/// The options of a restore's recovery.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Recovery {
+    /// The timeline to follow instead of the cluster's own history.
+    pub timeline: Option<Timeline>,
+    /// Keep a copy that ends early, because the archive does or has a gap.
+    pub accept_short: bool,
+    /// The primary has archived its WAL up to here.
+    pub must_reach: Option<Lsn>,
+}
+
 /// The body of `POST /garden/procedure`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -213,10 +231,10 @@ pub struct Request {
 }
 
 impl Request {
-    /// Whether this is the survey for a restore. It starts no rehearsal, so it needs no key in etcd, which `gardenctl`
+    /// Whether this is the survey or the plan for a restore. It starts no rehearsal, so it needs no key in etcd, which `gardenctl`
     /// 0.3.0 would not write.
     pub fn only_inspects(self) -> bool {
-        matches!(self.step, Step::Survey(Goal::Restore(_)))
+        matches!(self.step, Step::Survey(Goal::Restore(_)) | Step::Plan(..))
     }
 
     /// Whether this is the survey that `/rehearsal` permits.

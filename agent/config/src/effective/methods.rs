@@ -142,6 +142,9 @@ pub(super) fn bootstrap_method(
     };
     let section = bootstrap.sub(&name)?;
     let Some(command) = section.text("command")? else {
+        if name == "backup" {
+            return Ok(Some(from_backup(&section, problems)));
+        }
         bootstrap.unusable(
             "method",
             "a section of that name with a command",
@@ -171,6 +174,29 @@ pub(super) fn bootstrap_method(
         extra,
         ..CustomMethod::default()
     }))
+}
+
+/// The built-in method `backup`. A key that is not understood could be a target, so it prevents the bootstrap.
+fn from_backup(section: &Section<'_>, problems: &mut Vec<String>) -> CustomMethod {
+    let mut command = Vec::new();
+    for (key, value) in section.map.iter().filter(|(_, value)| !value.is_null()) {
+        let option = key.replace('_', "-");
+        match key.as_str() {
+            "to" | "timeline" | "from" | "stanza" => {
+                command.push(format!("--{option}={}", python_text(value)));
+            }
+            "accept_short" => command.extend(section.flag(key).then(|| format!("--{option}"))),
+            _ => problems.push(format!(
+                "bootstrap.backup.{key}: expected to, timeline, accept_short, from or stanza"
+            )),
+        }
+    }
+    CustomMethod {
+        name: "backup".into(),
+        recovers: true,
+        command,
+        ..CustomMethod::default()
+    }
 }
 
 /// Collects the replica methods: every mapping below `postgresql` whose name is not a known key.

@@ -53,6 +53,12 @@ pub struct Restore {
     /// Keep the commits up to this time, such as '2026-11-25 04:05:06+01'. Without a zone it is local time. 'latest' is the end of the archive
     #[arg(long, value_name = "TIME", required_unless_present_any = ["back", "finish"])]
     pub to: Option<String>,
+    /// Follow this timeline of the archive instead of the cluster's own history
+    #[arg(long, value_name = "NUMBER", conflicts_with_all = ["back", "finish"], value_parser = clap::value_parser!(u32).range(1..))]
+    pub timeline: Option<u32>,
+    /// If the archive ends before the target or has a gap, keep the data up to there
+    #[arg(long, conflicts_with_all = ["back", "finish"])]
+    pub accept_short: bool,
     /// The member that restores the backup, and then leads. Default: the leader
     #[arg(long, value_name = "NAME")]
     pub member: Option<String>,

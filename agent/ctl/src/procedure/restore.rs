@@ -1,5 +1,6 @@
 //! `restore`: recovers a backup beside the running cluster, and replaces the cluster's data if the operator accepts it.
 
+use super::agents::Agents;
 use super::course::{self, Found};
 use super::plan;
 use super::run::{Run, primary};
@@ -14,7 +15,8 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use proto::config::ClusterConfig;
 use proto::ids::MemberName;
-use proto::procedure::{Goal, LATEST, Procedure, Step};
+use proto::procedure::{Goal, LATEST, Procedure, Recovery, Step};
+use proto::wal::{Lsn, Timeline};
 
 /// `restore`.
 pub async fn restore(session: &Session, args: Restore) -> CtlResult<()> {
@@ -94,8 +96,10 @@ async fn planned(
     let needs_all = args.course.force.force || args.course.dry_run;
     let reports =
         plan::survey(session, cluster, &procedure, (!needs_all).then_some(origin)).await?;
+    let found = backup(session, &procedure, args).await?;
     say!("Plan for cluster {}:", cluster.scope);
     say!("  1. Restore a copy on {origin}, while the cluster keeps running.");
+    found.iter().for_each(|note| say!("     {note}"));
     say!(
         "  2. If you accept the copy: stop all members, set their data aside, and start {origin} with the copy."
     );
@@ -123,6 +127,32 @@ async fn planned(
     Ok(procedure)
 }
 
+fn options(args: &Restore) -> Recovery {
+    Recovery {
+        timeline: args.timeline.map(Timeline),
+        accept_short: args.accept_short,
+        must_reach: None,
+    }
+}
+
+/// Asks the member that would restore which backup it would use.
+async fn backup(
+    session: &Session,
+    procedure: &Procedure,
+    args: &Restore,
+) -> CtlResult<Vec<String>> {
+    let Goal::Restore(time) = procedure.goal else {
+        return Ok(Vec::new());
+    };
+    let agents = Agents {
+        session,
+        urls: procedure.members.clone(),
+        run: fastrand::u64(..),
+    };
+    let found = agents.ask(&procedure.origin, Step::Plan(time, options(args)));
+    Ok(found.await?.notes)
+}
+
 /// The configuration until the first standby has been cloned.
 fn until_cloned(cluster: &Cluster, lifts_strict: bool) -> ClusterConfig {
     let mut config = cluster.config.clone();
@@ -140,8 +170,8 @@ fn about_commits(config: &ClusterConfig) -> Option<String> {
 }
 
 /// Only a primary archives its current segment, so a failover in progress is awaited. At worst, the restore of a
-/// cluster that has data but gets no primary begins `ttl` later.
-async fn archive_latest_wal(run: &Run<'_>) -> CtlResult<()> {
+/// cluster that has data but gets no primary begins `ttl` later. Returns the position that is archived.
+async fn archive_latest_wal(run: &Run<'_>) -> CtlResult<Option<Lsn>> {
     let limit = run.cluster.config.timing.ttl();
     let settled = |now: &Cluster| match primary(now) {
         None => (now.facts().are_all_empty()).then_some(None),
@@ -151,7 +181,7 @@ async fn archive_latest_wal(run: &Run<'_>) -> CtlResult<()> {
         .until(&run.procedure.origin, "lead", limit, settled)
         .await?
     {
-        Some(leader) => run.agents.ask(&leader, Step::Archive).await.map(drop),
+        Some(leader) => Ok(run.agents.ask(&leader, Step::Archive).await?.position),
         None => says("no member has data", "restore what the archive has"),
     }
 }
@@ -184,28 +214,31 @@ async fn prepare(run: &mut Run<'_>, args: &Restore) -> CtlResult<()> {
         say!("The archive may lack the latest WAL: {}.", chain(err));
     }
     say!("Restoring a copy on {origin}.");
-    let copy = run.agents.ask(&origin, Step::Create).await?;
+    let options = Recovery {
+        must_reach: archived
+            .as_ref()
+            .ok()
+            .and_then(|position| position.or(published)),
+        ..options(args)
+    };
+    let copy = run.agents.ask(&origin, Step::Recover(options)).await?;
     say!(
         "The restore method and recovery took {:.1} s.",
         copy.seconds
     );
     copy.notes.iter().for_each(|note| say!("  {note}"));
-    // Without a target, PostgreSQL takes any file that it cannot fetch for the end of the archive.
-    if let (Goal::Restore(LATEST), Some(end), Some(published)) =
-        (run.procedure.goal, copy.position, published)
-        && end < published
+    if let (Goal::Restore(LATEST), Err(_), None, Some(end), Some(published)) = (
+        run.procedure.goal,
+        &archived,
+        args.timeline,
+        copy.position,
+        published,
+    ) && end < published
     {
-        let text = format!(
-            "the copy ends at {end}, {} kB before the last published position",
+        say!(
+            "Warning: the copy ends at {end}, {} kB before the last published position. That WAL was not archived.",
             (published.0 - end.0).div_ceil(1024)
         );
-        if archived.is_ok() {
-            return says(
-                text,
-                "check restore_command, and whether the archive has a gap",
-            );
-        }
-        say!("Warning: {text}. That WAL was not archived, or restore_command has failed.");
     }
     let others = async {
         run.agents.all(Step::Begin, Some(&origin)).await?;
@@ -236,7 +269,8 @@ async fn prepare(run: &mut Run<'_>, args: &Restore) -> CtlResult<()> {
 }
 
 const KEPT: &str = "the copy was not accepted, and stays open for queries. The cluster is unchanged. \
-    Repeat the command with the same or another time, or remove the copy with `gardenctl restore --back`";
+    Repeat the command with the same or another time, or remove the copy with `gardenctl restore --back`. \
+    `gardenctl restore --copy` opens a copy without asking";
 
 #[cfg(test)]
 mod tests {

@@ -1,3 +1,4 @@
 //! The backups that the agents make, the recovery from them, and copies. These tests need pgBackRest.
 
+mod recovery;
 mod stalled_archive;

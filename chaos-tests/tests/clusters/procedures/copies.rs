@@ -223,7 +223,7 @@ fn a_hole_is_not_taken_for_the_end_of_the_archive() {
                 status["optime"].as_u64() >= Some(position)
             })
             .await?;
-        refused(cluster, &to("latest"), "before the last published position")
+        refused(cluster, &to("latest"), "the archive has a gap")
             .await
             .map(drop)
     });

@@ -1,6 +1,7 @@
 //! Backups and trial restores: what a repository holds, what is due, and what the agent reports about it.
 
 pub mod catalog;
+pub mod choice;
 pub mod listing;
 pub mod ownership;
 pub mod schedule;

@@ -2,6 +2,7 @@
 
 mod aside;
 mod authentication;
+mod from_backup;
 pub(crate) mod roles;
 
 use super::flush;
@@ -43,7 +44,8 @@ pub(crate) async fn run(job: &JobCx) -> Result<JobEnd, JobError> {
     };
     // Earlier versions created a usable cluster in spite of the other problems.
     let mut unread = bootstrap.problems.clone();
-    unread.retain(|problem| problem.contains("pg_hba") || problem.contains("pg_ident"));
+    let fatal = ["pg_hba", "pg_ident", "bootstrap.backup."];
+    unread.retain(|problem| fatal.iter().any(|key| problem.contains(key)));
     unread.extend(garden_config::placeholders::refusal(&config));
     unread.extend(authentication::lockout(&config.postgresql, bootstrap));
     if !unread.is_empty() {
@@ -145,6 +147,15 @@ async fn create(
     let what = mark(config);
     match &bootstrap.method {
         None => during_program(&dir, &what, initdb(job, config, bootstrap)).await??,
+        Some(method) if method.recovers => {
+            job.phase("recovering a backup").await;
+            let recover = from_backup::recover(method, &dir).told().dies_with_us();
+            let recovered = async {
+                job.tool(recover).await?;
+                target_dir::see_to(job, target_dir::settle_mode).await
+            };
+            during_script(&dir, &what, recovered).await??;
+        }
         Some(method) => {
             during_script(&dir, &what, custom(job, config, method)).await??;
             flush::data_dir(job).await?;
@@ -156,16 +167,25 @@ async fn create(
     let method = bootstrap.method.as_ref();
     let keeps = method.is_some_and(|method| method.keep_existing_recovery_conf);
     let pauses_at_target = keeps && pauses_at_target(job).await?;
+    let custom_recovery = match method {
+        Some(method) => from_backup::be_patient(job, method).await?,
+        None => None,
+    };
     let state = ConfState {
         as_primary: true,
         bootstrap_rules: method.is_some(),
         sync_names: Some(String::new()),
-        custom_recovery: method.and_then(|method| method.recovery_conf.clone()),
+        custom_recovery,
         keep_existing_recovery: keeps,
         pauses_at_target,
         ..ConfState::default()
     };
-    first_start(job, config, &state).await?;
+    match first_start(job, config, &state).await {
+        Err(error) if keeps || state.custom_recovery.is_some() => {
+            return Err(from_backup::explained(job, error).await);
+        }
+        started => started?,
+    }
     after_start(job, config, bootstrap).await
 }
 

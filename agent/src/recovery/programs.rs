@@ -20,7 +20,7 @@ const SESSION: &str =
 
 /// What a step works with.
 #[derive(Clone)]
-pub(super) struct Programs {
+pub struct Programs {
     pub ctx: PgContext,
     /// Fires when the command asks for another step.
     pub cancel: CancellationToken,
@@ -29,6 +29,15 @@ pub(super) struct Programs {
 }
 
 impl Programs {
+    /// The programs of `ctx`, for work that has not been cancelled.
+    pub fn new(ctx: PgContext) -> Self {
+        Self {
+            ctx,
+            cancel: CancellationToken::new(),
+            activity: watch::Sender::default(),
+        }
+    }
+
     /// The same with the programs of `layout`, and with `data_dir`.
     pub fn at(&self, layout: &Layout, data_dir: &Path) -> Self {
         let mut config = (*self.ctx.config()).clone();
@@ -69,16 +78,26 @@ impl Programs {
         command: &Secret,
         (name, value): (&str, &str),
     ) -> Result<Output> {
-        let shell = Tool::new("/bin/sh", ["-c", command.reveal()])
+        self.run(self.shell(command).env(name, value)).await
+    }
+
+    /// A shell command from the member's own configuration, with `DATA_DIR`.
+    pub fn shell(&self, command: &Secret) -> Tool {
+        let shell = Tool::new("/bin/sh", ["-c", command.reveal()]);
+        shell
             .told()
-            .dies_with_us();
-        self.run(shell.env("DATA_DIR", self.ctx.data_dir()).env(name, value))
-            .await
+            .dies_with_us()
+            .env("DATA_DIR", self.ctx.data_dir())
     }
 
     /// Pauses between two checks. Fails if the step is cancelled.
     pub async fn pause(&self) -> Result<()> {
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        self.pause_for(Duration::from_millis(100)).await
+    }
+
+    /// Like [`Self::pause`], for checks that cost less.
+    pub async fn pause_for(&self, time: Duration) -> Result<()> {
+        tokio::time::sleep(time).await;
         anyhow::ensure!(!self.cancel.is_cancelled(), "the step was cancelled");
         Ok(())
     }

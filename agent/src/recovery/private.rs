@@ -1,11 +1,10 @@
 //! A PostgreSQL server that only the agent's user can reach: no TCP port, no archiving and no background workers.
 //! It takes no part in the cluster, so the guardian does not supervise it.
 
-use super::programs::Programs;
-use super::state::create_private;
+use super::{Programs, create_private};
 use crate::postgres::conf::{escape, hba};
-use crate::postgres::pgdata;
 use crate::postgres::tool::Tool;
+use crate::postgres::{fetch_wal, pgdata};
 use anyhow::{Result, bail};
 use garden_client::postgres;
 use garden_config::Credentials;
@@ -14,10 +13,11 @@ use nix::unistd::Pid;
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 use tokio_postgres::Client;
 
 /// It only names the socket, which has a directory of its own.
-pub(super) const PORT: u16 = 50432;
+pub const PORT: u16 = 50432;
 
 /// They are passed on the command line, where they also override `postgresql.auto.conf`.
 const ISOLATION: [&str; 21] = [
@@ -47,8 +47,11 @@ const ISOLATION: [&str; 21] = [
 /// How much of the end of a log is searched, in bytes.
 const LOG_TAIL: u64 = 256 << 10;
 
+/// How often the server's state is read, and how often its log.
+const POLLS: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(500));
+
 /// A private server on the data directory of `programs`.
-pub(super) struct Private {
+pub struct Private {
     pub programs: Programs,
     /// The directory of its socket and its log.
     pub work: PathBuf,
@@ -66,7 +69,7 @@ impl Private {
         create_private(&self.work)?;
         let rule = format!("local all all peer map={}\n", hba::PEER_MAP);
         fs::write(self.work.join("hba"), rule)?;
-        let superuser = postgres::user_of(&self.programs.ctx.config().postgresql.superuser);
+        let superuser = self.superuser();
         let roles = self.install_user.iter().chain([&superuser]);
         let map: String = roles.map(|role| hba::peer_mapping(role)).collect();
         fs::write(self.work.join("ident"), map)?;
@@ -134,6 +137,7 @@ impl Private {
                 .await
                 .map(drop);
         }
+        let mut shown = Instant::now();
         while self.is_running() {
             let file = pgdata::read_postmaster_pid(&dir).ok().flatten();
             if file
@@ -142,10 +146,11 @@ impl Private {
             {
                 return Ok(());
             }
-            if let Some(file) = self.logged("restored log file ").pop() {
-                programs.doing(format!("replaying {file}"));
+            if shown.elapsed() >= POLLS.1 {
+                shown = Instant::now();
+                self.show_progress();
             }
-            programs.pause().await?;
+            programs.pause_for(POLLS.0).await?;
         }
         let cause = [
             self.logged("PANIC:"),
@@ -163,6 +168,15 @@ impl Private {
         )
     }
 
+    fn show_progress(&self) {
+        if let Some(error) = fetch_wal::failure(&self.work) {
+            self.programs
+                .doing(format!("waiting for the archive: {error}"));
+        } else if let Some(file) = self.logged("restored log file ").pop() {
+            self.programs.doing(format!("replaying {file}"));
+        }
+    }
+
     /// What follows `mark` in the last lines of the log that contain it.
     pub fn logged(&self, mark: &str) -> Vec<String> {
         let text = tail(&self.work.join("log"));
@@ -178,25 +192,41 @@ impl Private {
             let _ = kill(Pid::from_raw(pid), Signal::SIGINT);
         }
         while self.is_running() {
-            self.programs.pause().await?;
+            self.programs.pause_for(POLLS.0).await?;
         }
         Ok(())
     }
 
     /// Stops the server without writing its buffers, also in a step that is cancelled.
     pub async fn abort(&self) {
-        while let Some(pid) = pgdata::running_postmaster(&self.programs.ctx.data_dir()) {
-            if kill(Pid::from_raw(pid), Signal::SIGQUIT).is_err() {
-                return;
-            }
-            let _ = self.programs.pause().await;
-        }
+        abort_in(&self.programs, &self.programs.ctx.data_dir()).await;
     }
 
     /// Stops the server, and removes its data directory.
     pub async fn discard(&self) -> Result<()> {
         self.stop().await?;
-        super::directories::remove(&self.programs.ctx.data_dir())
+        super::remove(&self.programs.ctx.data_dir())
+    }
+
+    /// The name of the configured superuser.
+    pub fn superuser(&self) -> String {
+        postgres::user_of(&self.programs.ctx.config().postgresql.superuser)
+    }
+
+    /// The superuser's session in the configured database.
+    pub async fn session(&self) -> Result<Client> {
+        let config = self.programs.ctx.config();
+        self.connect(&self.superuser(), &config.postgresql.database)
+            .await
+    }
+
+    /// The command with which the operator can query this server.
+    pub fn psql_line(&self) -> String {
+        format!(
+            "psql -h {} -p {PORT} -U {}",
+            self.work.display(),
+            self.superuser()
+        )
     }
 
     pub async fn connect(&self, user: &str, database: &str) -> Result<Client> {
@@ -220,8 +250,18 @@ impl Private {
     }
 }
 
+/// Stops the server in `dir` without writing its buffers.
+pub(super) async fn abort_in(programs: &Programs, dir: &Path) {
+    while let Some(pid) = pgdata::running_postmaster(dir) {
+        if kill(Pid::from_raw(pid), Signal::SIGQUIT).is_err() {
+            return;
+        }
+        let _ = programs.pause_for(POLLS.0).await;
+    }
+}
+
 /// The end of a file; empty if it cannot be read.
-pub(super) fn tail(path: &Path) -> String {
+pub fn tail(path: &Path) -> String {
     let read = || -> std::io::Result<Vec<u8>> {
         let (mut file, mut bytes) = (File::open(path)?, Vec::new());
         file.seek(SeekFrom::Start(

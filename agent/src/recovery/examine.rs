@@ -2,11 +2,11 @@
 
 use super::private::Private;
 use super::programs::Programs;
-use super::survey::texts;
 use crate::postgres::connect;
 use anyhow::{Context, Result, bail};
+use garden_report::backup::choice::replacement;
 use jiff::{SignedDuration, Timestamp};
-use proto::wal::{Timeline, TimelineHistory};
+use proto::wal::TimelineHistory;
 use tokio_postgres::Client;
 
 const INVALID: &str = "SELECT datname::text FROM pg_database WHERE datconnlimit = -2";
@@ -21,7 +21,7 @@ const SUBSCRIPTIONS: &str = "SELECT format('Warning: the subscription %I is disa
     skip the changes since. Create it again, with a new copy of its tables.', subname) FROM pg_subscription";
 
 /// The time of the last commit that recovery has replayed.
-pub(super) fn last_commit(copy: &Private) -> Option<Timestamp> {
+pub fn last_commit(copy: &Private) -> Option<Timestamp> {
     copy.logged("last completed transaction was at log time")
         .pop()?
         .parse()
@@ -29,7 +29,7 @@ pub(super) fn last_commit(copy: &Private) -> Option<Timestamp> {
 }
 
 /// The time of the last checkpoint in a backup, rounded down to seconds. `backup_label` has no offset from UTC.
-pub(super) async fn backup_time(programs: &Programs) -> Result<Timestamp> {
+pub async fn backup_time(programs: &Programs) -> Result<Timestamp> {
     let tool = programs
         .tool("pg_controldata", &["-D"])
         .arg(programs.ctx.data_dir());
@@ -47,51 +47,16 @@ pub(super) async fn backup_time(programs: &Programs) -> Result<Timestamp> {
     Ok(jiff::tz::Offset::UTC.to_timestamp(time)?)
 }
 
-/// The timeline of an earlier restore that this copy has entered without reaching any of its commits. That timeline had
-/// not begun at `target`, so the copy lacks commits that existed then. `reached` is the time of the copy's data.
-pub(super) fn later_timeline(
-    history: &TimelineHistory,
-    reached: Timestamp,
-    target: Timestamp,
-) -> Option<Timeline> {
-    let mut pairs = history.switches.iter().zip(history.switches.iter().skip(1));
-    pairs.find_map(|(switch, next)| {
-        let left_out: Timestamp = switch.reason.trim().strip_prefix("before ")?.parse().ok()?;
-        (reached..=target)
-            .contains(&left_out)
-            .then_some(next.parent)
-    })
-}
-
-/// The timeline that a failed recovery has followed although the backup is not in its history. `logged` returns what
-/// follows a text in the server's log.
-pub(super) fn foreign_timeline(
-    logged: impl Fn(&str) -> Vec<String>,
-    of_backup: Option<Timeline>,
-) -> Option<Timeline> {
-    // The message's detail has the same words.
-    let refused = |text: &String| text.split_once(" is not a child")?.0.parse().ok();
-    if let Some(number) = logged("requested timeline").iter().find_map(refused) {
-        return Some(Timeline(number));
-    }
-    // PostgreSQL reads the backup's checkpoint before it compares the histories. It takes the other timeline's WAL file
-    // if that timeline has reached the same position.
-    logged("could not locate required checkpoint record").pop()?;
-    let file = logged("restored log file \"").pop()?;
-    let read = Timeline(u32::from_str_radix(file.get(..8)?, 16).ok()?);
-    (!file.contains(".history") && read > of_backup?).then_some(read)
-}
-
-/// A warning if the copy ends just after the beginning of a timeline that has replaced other data. The archive does
-/// not say when that happened.
-pub(super) fn doubtful_timeline(history: &TimelineHistory) -> Option<String> {
+/// A warning if the copy ends just after the beginning of a timeline that has replaced other data. Without a
+/// record, the archive does not say when that happened.
+pub fn doubtful_timeline(history: &TimelineHistory) -> Option<String> {
     /// More than a new leader writes before its clients do, with a switch of the segment, in bytes.
     const FIRST_WAL: u64 = 48 << 20;
     let [.., began, end] = history.switches.as_slice() else {
         return None;
     };
-    let has_replaced =
-        began.reason.trim().starts_with("before ") || began.parent.0 + 1 < end.parent.0;
+    let has_replaced = replacement::recorded(began).is_none()
+        && (replacement::is_restore(began) || began.parent.0 + 1 < end.parent.0);
     (has_replaced && end.switch.0 < began.switch.0.saturating_add(FIRST_WAL)).then(|| {
         format!(
             "Warning: the copy ends near the beginning of timeline {}, which may stem from an earlier restore or its --back. \
@@ -102,7 +67,11 @@ pub(super) fn doubtful_timeline(history: &TimelineHistory) -> Option<String> {
 }
 
 /// Fails if recovery has replayed half of a `DROP DATABASE`, which removes the files before it commits.
-pub(super) async fn databases(programs: &Programs, copy: &Private, client: &Client) -> Result<()> {
+pub async fn databases(
+    programs: &Programs,
+    last_commit: Option<Timestamp>,
+    client: &Client,
+) -> Result<()> {
     let mut broken = texts(client, REMOVED).await?;
     // A database that is invalid in the running cluster, too, must not prevent every restore.
     if let Ok(running) = connect::superuser_to(&programs.ctx, None, "garden-agent procedure").await
@@ -114,7 +83,7 @@ pub(super) async fn databases(programs: &Programs, copy: &Private, client: &Clie
     let Some(name) = broken.first() else {
         return Ok(());
     };
-    let advice = match last_commit(copy) {
+    let advice = match last_commit {
         Some(last) => format!(
             "--to {} stops before the last commit that precedes it",
             last - SignedDuration::from_micros(1)
@@ -129,30 +98,35 @@ pub(super) async fn databases(programs: &Programs, copy: &Private, client: &Clie
 }
 
 /// What the operator should know before accepting the copy.
-pub(super) async fn notes(client: &Client) -> Result<Vec<String>> {
+pub async fn notes(client: &Client) -> Result<Vec<String>> {
     let mut notes = texts(client, PREPARED).await?;
     notes.extend(subscriptions(client).await?);
-    notes.push(
-        "Roles get their passwords of that time, except those in the agent's configuration.".into(),
-    );
     Ok(notes)
 }
 
 /// A warning for each subscription. An interrupted command may have disabled it already.
-pub(super) async fn subscriptions(client: &Client) -> Result<Vec<String>> {
+pub async fn subscriptions(client: &Client) -> Result<Vec<String>> {
     texts(client, SUBSCRIPTIONS).await
 }
 
 /// `ALTER SUBSCRIPTION` would need a session in each database.
-pub(super) async fn disable_subscriptions(client: &Client) -> Result<()> {
+pub async fn disable_subscriptions(client: &Client) -> Result<()> {
     const DISABLE: &str = "SET synchronous_commit = local; BEGIN READ WRITE; \
         UPDATE pg_subscription SET subenabled = false WHERE subenabled; COMMIT";
     Ok(client.batch_execute(DISABLE).await?)
 }
 
+/// The first column of each row.
+pub async fn texts(client: &Client, query: &str) -> Result<Vec<String>> {
+    let rows = client.query(query, &[]).await?;
+    let texts = rows.iter().map(|row| row.try_get(0));
+    Ok(texts.collect::<Result<_, _>>()?)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use proto::wal::Timeline;
 
     #[test]
     fn only_a_timeline_that_has_replaced_data_is_doubtful() {
@@ -169,34 +143,5 @@ mod tests {
         assert!(!doubts(
             "1\t0/5000000\tno recovery target specified\n3\t1/5000000\tx\n"
         ));
-    }
-
-    /// The foreign timeline in the log of a recovery from a backup on timeline 2.
-    fn foreign_in(log: &str) -> Option<Timeline> {
-        let logged = |mark: &str| {
-            let rests = log.lines().filter_map(|line| line.split_once(mark));
-            rests.map(|(_, rest)| rest.trim().to_owned()).collect()
-        };
-        foreign_timeline(logged, Some(Timeline(2)))
-    }
-
-    #[test]
-    fn a_refused_timeline_is_found_although_the_detail_follows() {
-        let log = "FATAL:  requested timeline 5 is not a child of this server's history\n\
-            DETAIL:  Latest checkpoint is at 0/A000118 on timeline 2, but in the history of the requested timeline, \
-            the server forked off from that timeline at 0/9000000.";
-        assert_eq!(foreign_in(log), Some(Timeline(5)));
-    }
-
-    #[test]
-    fn a_missing_checkpoint_shows_a_foreign_timeline_only_if_its_file_was_read() {
-        let after = |file: &str| {
-            foreign_in(&format!(
-                "LOG:  restored log file \"{file}\" from archive\nFATAL:  could not locate required checkpoint record"
-            ))
-        };
-        assert_eq!(after("00000004000000000000000A"), Some(Timeline(4)));
-        assert_eq!(after("00000002000000000000000A"), None);
-        assert_eq!(after("00000004.history"), None);
     }
 }

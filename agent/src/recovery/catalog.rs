@@ -1,0 +1,161 @@
+//! Chooses a backup from the repository's catalog before anything changes, and restores its files.
+
+use super::{Programs, Purpose, Request, files, fits, tablespaces};
+use crate::postgres::pgdata::controldata;
+use crate::postgres::pgdata::wal_end::segment;
+use crate::repository::{Progress, Repository};
+use anyhow::{Context, Result, ensure};
+use garden_report::backup::Backup;
+use garden_report::backup::catalog::ArchivedTimeline;
+use garden_report::backup::choice::{Archive, Base, Branch, Plan, Refusal, choose};
+use jiff::Timestamp;
+use proto::time::WallTime;
+use proto::wal::{Lsn, Timeline};
+
+/// What the repository has of one system identifier.
+struct Found {
+    backups: Vec<Backup>,
+    timelines: Vec<ArchivedTimeline>,
+    led: Vec<(Timeline, Timestamp)>,
+}
+
+/// What [`restore`] would do.
+pub(super) async fn plan(
+    programs: &Programs,
+    repository: &Repository,
+    request: &Request,
+) -> Result<Plan> {
+    read(programs, repository, request)
+        .await?
+        .fitting(request, None)
+}
+
+/// Restores the right backup, and returns the plan and the `restore_command`.
+pub(super) async fn restore(
+    programs: &Programs,
+    repository: &Repository,
+    request: &Request,
+    too_late: Option<Timeline>,
+) -> Result<(Plan, String)> {
+    let found = read(programs, repository, request).await?;
+    let mut plan = found.fitting(request, too_late)?;
+    let label = &plan.backup.label;
+    programs.doing(format!("restoring backup {label}"));
+    let mapped = (request.purpose != Purpose::Cluster).then(|| tablespaces::below(&request.dir));
+    let progress = |now: Progress| {
+        let (done, total) = (now.done_bytes >> 20, now.total_bytes >> 20);
+        programs.doing(format!("restoring backup {label}: {done} of {total} MB"));
+    };
+    let (dir, cancel) = (&request.dir, &programs.cancel);
+    repository
+        .restore(label, dir, mapped.as_deref(), &progress, cancel)
+        .await?;
+    let copy = request.server(programs).programs;
+    files::adopt(&copy, request).await?;
+    let archive = found.archive(controldata::read_all(&copy.ctx).await?.wal_segment);
+    plan.archived = archive.end_of(&plan.history);
+    Ok((plan, repository.restore_command()))
+}
+
+async fn read(programs: &Programs, repository: &Repository, request: &Request) -> Result<Found> {
+    programs.doing("reading the repository");
+    let cancel = &programs.cancel;
+    let catalog = repository.catalog(cancel).await?;
+    ensure!(!catalog.backups.is_empty(), Refusal::Empty);
+    // Without a cluster, the target may lie before a major upgrade.
+    let target = request.target.time();
+    let mut earlier = catalog
+        .backups
+        .iter()
+        .rev()
+        .filter(|backup| target >= Some(time(backup.stop)));
+    let of_target = earlier.next().map(|backup| backup.system);
+    let current = catalog.current().map(|database| database.system);
+    let system = request
+        .system()
+        .or(of_target)
+        .or(current)
+        .context(Refusal::Empty)?;
+    ensure!(
+        catalog.knows(system),
+        "the repository belongs to another cluster: it has nothing of the system identifier {system}"
+    );
+    let (timelines, owner) = tokio::try_join!(
+        repository.timelines_in(&catalog, system, cancel),
+        repository.owner(cancel)
+    )?;
+    let backups = Vec::from_iter(
+        catalog
+            .backups
+            .into_iter()
+            .filter(|backup| backup.system == system),
+    );
+    let installed = programs.ctx.major_version().await?;
+    let version = backups.last().map_or(installed, |backup| backup.version);
+    files::same_version(version, installed)?;
+    let led = owner
+        .iter()
+        .flat_map(|owner| &owner.led)
+        .filter(|led| led.system == system);
+    let mut led = Vec::from_iter(led.map(|led| (led.timeline, time(led.began))));
+    led.sort_unstable();
+    Ok(Found {
+        backups,
+        timelines,
+        led,
+    })
+}
+
+fn time(wall: WallTime) -> Timestamp {
+    Timestamp::from_millisecond(wall.0).unwrap_or(Timestamp::MAX)
+}
+
+impl Found {
+    /// The plan, if its backup fits on the disk.
+    fn fitting(&self, request: &Request, too_late: Option<Timeline>) -> Result<Plan> {
+        let archive = self.archive(self.segment_bytes());
+        let plan = choose(&archive, &request.history, request.target.time(), too_late)?;
+        fits(&request.dir, plan.backup.bytes)?;
+        Ok(plan)
+    }
+
+    /// The catalog lacks the size of a segment. Almost always, only one size fits the names of the backups' files.
+    fn segment_bytes(&self) -> u64 {
+        const USUAL: u64 = 16 << 20;
+        let fits = |size: &u64| {
+            let mut backups = self.backups.iter();
+            backups.all(|backup| {
+                segment(backup.timeline, backup.start_lsn, *size) == backup.first_segment
+            })
+        };
+        let mut sizes = [USUAL].into_iter().chain((20..=30).map(|bits| 1 << bits));
+        sizes.find(fits).unwrap_or(USUAL)
+    }
+
+    fn archive(&self, segment_bytes: u64) -> Archive {
+        let begin = |name: &String| {
+            let hex = |at: usize| u64::from_str_radix(name.get(at..at + 8)?, 16).ok();
+            Some(Lsn((hex(8)? << 32).saturating_add(hex(16)? * segment_bytes)))
+        };
+        let backups = self.backups.iter().map(|backup| Base {
+            label: backup.label.clone(),
+            timeline: backup.timeline,
+            end: backup.stop_lsn,
+            // The end is rounded down to seconds.
+            from: time(WallTime(backup.stop.0.saturating_add(1000))),
+            bytes: backup.size,
+        });
+        let branches = self.timelines.iter().map(|archived| Branch {
+            timeline: archived.timeline,
+            history: archived.history.clone(),
+            began: archived.began.map(time),
+            last: archived.last.as_ref().and_then(begin),
+            last_at: archived.last_at.map(time),
+        });
+        Archive {
+            backups: backups.collect(),
+            branches: branches.collect(),
+            led: self.led.clone(),
+        }
+    }
+}

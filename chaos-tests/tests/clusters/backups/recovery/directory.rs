@@ -1,0 +1,135 @@
+//! `garden-agent recover`.
+
+use super::{ROWS, Setup, archive, back_up, lose, order, repository, start, stray};
+use anyhow::{Result, ensure};
+use chaos_tests::procedures::{shell, whole};
+use chaos_tests::{Cluster, cluster_test};
+
+/// Recovers into a new directory `copy`, and returns the output, which has the rows.
+fn recover(cluster: &Cluster, options: &str) -> Result<String> {
+    let member = cluster.member(0)?;
+    let (agent, config) = (cluster.binaries().agent.display(), member.config.display());
+    let command = format!("{agent} recover {config} --into copy --query \"{ROWS}\" {options}");
+    shell(
+        member,
+        &format!("rm -rf copy copy.tablespaces; TMPDIR=$PWD {command}"),
+    )
+}
+
+fn gives(cluster: &Cluster, options: &str, rows: &str) -> Result<String> {
+    let printed = recover(cluster, options)?;
+    ensure!(
+        printed.lines().any(|line| line == rows),
+        "not {rows}: {printed}"
+    );
+    Ok(printed)
+}
+
+fn fails(cluster: &Cluster, options: &str, text: &str) -> Result<()> {
+    let result = recover(cluster, options).map_err(|err| err.to_string());
+    ensure!(
+        result.as_ref().is_err_and(|said| said.contains(text)),
+        "{options} should fail with {text:?}: {result:?}"
+    );
+    Ok(())
+}
+
+#[test]
+fn a_repository_without_a_record_is_followed_only_where_it_is_unambiguous() {
+    cluster_test("recover_unrecorded", async {
+        let cluster = start(Setup::Owner, 1).await?;
+        let leader = whole(&cluster).await?;
+        let from = format!("--from {} --stanza garden", repository(&cluster));
+        let early = order(leader, 1).await?;
+        let abandoned = order(leader, 2).await?;
+        cluster
+            .ctl_ok(&["restore", "--to", &early, "--force"])
+            .await?;
+        order(leader, 3).await?;
+        archive(leader).await?;
+        let printed = gives(&cluster, &format!("{from} --check"), "1,3")?;
+        ensure!(printed.contains("All checksums are right"), "{printed}");
+        gives(&cluster, &format!("{from} --to '{abandoned}'"), "1,2")?;
+
+        stray(&cluster).await?;
+        order(leader, 4).await?;
+        archive(leader).await?;
+        for source in [from.as_str(), ""] {
+            fails(
+                &cluster,
+                source,
+                "Name one of its timelines with --timeline",
+            )?;
+            ensure!(!leader.dir.join("copy").exists());
+            gives(&cluster, &format!("{source} --timeline 2"), "1,3,4")?;
+        }
+        order(leader, 5).await?;
+        lose(&cluster, &archive(leader).await?)?;
+        order(leader, 6).await?;
+        archive(leader).await?;
+        for source in [from.as_str(), ""] {
+            fails(&cluster, &format!("{source} --timeline 2"), "has a gap")?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_copy_stays_out_of_the_live_tablespaces_and_of_other_data() {
+    cluster_test("recover_tablespaces", async {
+        let cluster = start(Setup::Agents, 1).await?;
+        let leader = whole(&cluster).await?;
+        let create = async |name: &str| {
+            shell(leader, &format!("mkdir {name}"))?;
+            let place = leader.dir.join(name);
+            let sql = format!("CREATE TABLESPACE {name} LOCATION '{}'", place.display());
+            leader.sql(&sql).await?;
+            leader
+                .sql(&format!("ALTER TABLE orders SET TABLESPACE {name}"))
+                .await
+        };
+        create("fast").await?;
+        back_up(&cluster, Setup::Agents).await?;
+        let time = order(leader, 1).await?;
+        create("slow").await?;
+        order(leader, 2).await?;
+        leader.sql("CHECKPOINT").await?;
+        archive(leader).await?;
+        let files = || {
+            shell(
+                leader,
+                "find fast slow -type f -printf '%p %s %T@\\n' | sort",
+            )
+        };
+        let before = files()?;
+        gives(&cluster, &format!("--to '{time}' --check"), "1")?;
+        fails(&cluster, "", "a tablespace was created in")?;
+        ensure!(!leader.dir.join("copy.tablespaces").exists());
+        ensure!(files()? == before && leader.sql(ROWS).await? == "1,2");
+
+        let (agent, config) = (cluster.binaries().agent.display(), leader.config.display());
+        let said = shell(leader, &format!("! {agent} recover {config} --into data"))?;
+        ensure!(said.contains("is not empty"), "{said}");
+        ensure!(leader.sql(ROWS).await? == "1,2");
+        Ok(())
+    });
+}
+
+#[test]
+fn the_check_finds_a_damaged_index() {
+    cluster_test("recover_damaged", async {
+        let cluster = start(Setup::Owner, 1).await?;
+        let leader = whole(&cluster).await?;
+        order(leader, 1).await?;
+        leader.sql("CREATE INDEX by_n ON orders (n)").await?;
+        leader.sql("CHECKPOINT").await?;
+        let file = leader.sql("SELECT pg_relation_filepath('by_n')").await?;
+        shell(
+            leader,
+            &format!("echo damage | dd of=data/{file} bs=1 seek=12000 conv=notrunc"),
+        )?;
+        back_up(&cluster, Setup::Owner).await?;
+        gives(&cluster, "", "1")?;
+        fails(&cluster, "--check", "the copy has damaged pages")
+    });
+}
