@@ -85,7 +85,7 @@ pub struct Restorable {
 /// WAL that the archive lacks. No recovery can pass it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gap {
-    /// When it was found.
+    /// The end of the last backup before it. The gap begins at some later time.
     pub at: WallTime,
     /// What is missing and why, as part of a sentence.
     pub cause: String,
