@@ -29,6 +29,7 @@ pub mod rest;
 
 mod alarm;
 mod archive;
+mod backup;
 pub mod cli;
 pub mod fuzz_entry;
 pub mod hangup;

@@ -78,7 +78,7 @@ async fn back_up(
     let progress = |progress: Progress| {
         shown.send_modify(|shown| {
             shown.done_bytes = progress.done_bytes;
-            shown.total_bytes = progress.total_bytes;
+            shown.total_bytes = Some(progress.total_bytes);
         });
     };
     repository.backup(&ctx, kind, &progress, cancel).await?;
@@ -119,7 +119,9 @@ impl Service {
             }
         }
         // A former leader's outcome could replace a newer one.
-        self.maker.unsaved.take_if(|_| self.primary.server().is_none());
+        self.maker
+            .unsaved
+            .take_if(|_| self.primary.server().is_none());
         if let Some(attempt) = self.maker.unsaved.clone()
             && self.status.view.is_some()
             && self.store.update(|r| r.end_backup(attempt.clone())).await

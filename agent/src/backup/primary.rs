@@ -6,6 +6,7 @@ use crate::postgres::pgdata::unarchived::Unarchived;
 use crate::postgres::{PgContext, connect};
 use garden_client::disk;
 use garden_report::backup::State;
+use garden_report::backup::catalog::Dropped;
 use garden_report::backup::coverage::Lineage;
 use garden_report::backup::waiting::Growth;
 use garden_report::rest::Published;
@@ -148,6 +149,13 @@ impl Server {
         start.filter(|_| self.archives).map(|start| Lsn(start + 1))
     }
 
+    /// Whether the archiver is beyond this segment. One that an earlier server has dropped may be of any history.
+    pub fn has_passed(&self, dropped: &Dropped) -> bool {
+        let file = self.lineage.names().parse(&dropped.segment);
+        let next = self.archived.0 / self.lineage.segment_bytes;
+        dropped.at < self.since || file.and_then(|file| file.segment) < Some(next)
+    }
+
     /// Whether WAL of the former leaders may be about to reach the archive; see [`crate::archive`].
     pub fn awaits_handover(&self, ctx: &PgContext) -> bool {
         let (state, timeline) = (ctx.archiving.state(), self.lineage.history.timeline);
@@ -167,7 +175,12 @@ impl Primary {
     }
 
     /// Returns whether a run as the primary has begun or ended.
-    pub async fn observe(&mut self, ctx: &PgContext, status: &Published, has_backups: bool) -> bool {
+    pub async fn observe(
+        &mut self,
+        ctx: &PgContext,
+        status: &Published,
+        has_backups: bool,
+    ) -> bool {
         if !super::is_primary(status) {
             return self.0.take().is_some();
         }

@@ -1,6 +1,6 @@
 //! Finds out whether the cluster writes to its repository, and what the repository holds.
 //!
-//! An idle member reads one small file every five minutes. Only the leader lists the repository: after each event that
+//! An idle member reads a few small files every five minutes. Only the leader lists the repository: after each event that
 //! may have changed it, and otherwise every three hours.
 
 use super::handle::Reply;
@@ -15,7 +15,7 @@ use garden_report::backup::coverage::{Contents, Coverage, Lineage};
 use garden_report::backup::{Access, Catalog, State};
 use proto::ids::{Revision, SystemId};
 use proto::time::WallTime;
-use proto::wal::Lsn;
+use proto::wal::{Lsn, Timeline};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
@@ -27,6 +27,9 @@ const LIST_EVERY: Duration = Duration::from_secs(3 * 3600);
 const CLAIM_PAUSES: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
 
 const LIST_PAUSES: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(600));
+
+/// While `wal_limit` keeps dropping WAL, the listings are this far apart.
+const DROP_MILLIS: i64 = 10_000;
 
 /// The time limit of a claim or a listing.
 const LIMIT: Duration = Duration::from_secs(1800);
@@ -40,7 +43,8 @@ pub(super) struct Reader {
     next_claim: Timer,
     /// The outcome of the last claim.
     claimed: Option<Result<WallTime, String>>,
-    token: Option<Revision>,
+    /// The revision of the token and the leader's timeline, which a standby keeps beside its data.
+    followed: (Option<Revision>, Option<Timeline>),
     listing: Option<Job<Contents>>,
     next_listing: Timer,
     /// The error of the last listing.
@@ -60,11 +64,12 @@ pub(super) fn open(config: &AgentConfig) -> Result<Repository> {
 async fn list(
     config: &AgentConfig,
     own: Option<(SystemId, Lsn)>,
+    dropped: Option<Dropped>,
     cancel: &CancellationToken,
 ) -> Result<Contents> {
     let repository = open(config)?;
     let mut contents = Contents {
-        dropped: repository.dropped().await,
+        dropped,
         catalog: repository.catalog(cancel).await?,
         ..Contents::default()
     };
@@ -232,7 +237,11 @@ impl Service {
     async fn note_events(&mut self) {
         let reader = &mut self.reader;
         if self.primary.server().is_none() {
-            if std::mem::replace(&mut reader.token, self.store.token) != self.store.token {
+            let view = self.status.last_view.as_ref();
+            let leader = view.and_then(|view| view.member(view.leader_name()?));
+            let timeline = leader.and_then(|leader| leader.timeline);
+            let followed = (self.store.token, timeline.or(reader.followed.1));
+            if std::mem::replace(&mut reader.followed, followed) != followed {
                 reader.look_again();
             }
             return;
@@ -240,11 +249,14 @@ impl Service {
         let archiving = &self.ctx.archiving;
         let trouble = (archiving.trouble().is_some(), archiving.gap().is_some());
         let before = std::mem::replace(&mut reader.trouble, trouble);
-        if let Ok(repository) = open(&self.config) {
-            reader.dropped = repository.dropped().await;
+        if let Ok(repository) = open(&self.config)
+            && let Ok(dropped) = repository.dropped().await
+        {
+            reader.dropped = dropped;
         }
-        let listed = reader.contents.as_ref().map(|(_, contents)| contents);
-        let is_behind = listed.is_some_and(|listed| listed.dropped != reader.dropped);
+        let is_behind = reader.contents.as_ref().is_some_and(|(at, listed)| {
+            listed.dropped != reader.dropped && at.millis_until(clock::wall()) >= DROP_MILLIS
+        });
         let has_recovered = before.0 && !trouble.0;
         let has_failed = reader.unlisted.is_some() || matches!(reader.claimed, Some(Err(_)));
         if has_recovered && has_failed {
@@ -257,7 +269,10 @@ impl Service {
     /// The primary claims the repository. Any other member checks that it sees the same one.
     pub(super) fn claim(&mut self, take_over: bool) {
         let is_primary = self.primary.server().is_some();
-        if is_primary != super::is_primary(&self.status) {
+        let (settings, view) = (&self.status.settings, self.status.last_view.as_ref());
+        let will_be_primary = settings.cluster.standby_cluster.is_none()
+            && view.is_none_or(|view| view.leader_name() == Some(&settings.me));
+        if will_be_primary && !is_primary {
             return;
         }
         let (ctx, etcd) = (self.ctx.clone(), self.store.etcd.client().clone());
@@ -284,10 +299,13 @@ impl Service {
             return;
         }
         let own = server.filter(|_| reader.access == Access::Writes);
+        // A listing up to `archived` would not show a drop beyond it.
+        let is_passed = |dropped: &Dropped| server.is_none_or(|server| server.has_passed(dropped));
+        let dropped = reader.dropped.clone().filter(is_passed);
         let own = own.map(|server| (server.lineage.system, server.archived));
         let config = self.config.clone();
         reader.listing = Some(Job::spawn(&self.wake, LIMIT, |cancel| async move {
-            list(&config, own, &cancel).await
+            list(&config, own, dropped, &cancel).await
         }));
         let [next, running, _] = &mut reader.waiters;
         running.append(next);

@@ -17,7 +17,11 @@ fn require(holds: bool, otherwise: &str) -> Result<(), Refusal> {
 }
 
 impl Service {
-    pub(super) async fn answer(&mut self, (request, reply): Order, state: &watch::Sender<Arc<State>>) {
+    pub(super) async fn answer(
+        &mut self,
+        (request, reply): Order,
+        state: &watch::Sender<Arc<State>>,
+    ) {
         let result = match request {
             Request::Refresh => return self.reader.refresh(reply),
             Request::Backup(kind) => self.order_backup(kind).await,
@@ -35,7 +39,10 @@ impl Service {
         let is_standby = self.status.settings.cluster.standby_cluster.is_some();
         require(!is_standby, "a standby cluster only reads the repository")?;
         require(self.is_configured(), "garden.backup.repository is not set")?;
-        require(!self.store.in_procedure, "an upgrade or a restore is running")?;
+        require(
+            !self.store.in_procedure,
+            "an upgrade or a restore is running",
+        )?;
         let starting = Refusal::Unavailable("the leader's PostgreSQL is not ready");
         self.primary.server().map(drop).ok_or(starting)
     }

@@ -7,12 +7,13 @@ use super::{Service, described};
 use crate::clock;
 use crate::postgres::tool::Tool;
 use crate::postgres::{PgContext, pgdata};
-use crate::recovery::{self, History, NoRoom, Programs, Request, Source};
+use crate::recovery::{self, NoRoom, Programs, Request, Source};
 use anyhow::{Context, Result};
 use garden_client::disk;
 use garden_report::backup::Trial;
 use garden_report::backup::record::{Assignment, Decline, Record};
 use garden_report::rest::Published;
+use proto::core::seen::DataDir;
 use proto::dcs::ClusterView;
 use proto::time::{MonoTime, WallTime};
 use std::path::PathBuf;
@@ -66,7 +67,7 @@ fn must_yield(status: &Published, on_leader: bool) -> bool {
     status.requests.shutdown
         || status.requests.reinitialize.is_some()
         || status.view.is_none()
-        || !matches!(status.postgres.dir, proto::core::seen::DataDir::Valid)
+        || status.postgres.data_dir != DataDir::Initialised
         || (!on_leader && status.holds_lock(clock::now()))
 }
 
@@ -85,10 +86,14 @@ async fn prove(programs: &Programs, view: &ClusterView, assigned: &Assignment) -
         // The size of the backup is unknown, so the member's own data stands in for it.
         let wal = data_dir.join("pg_wal");
         let own = pgdata::bytes_below(&data_dir);
-        let inside = if wal.is_symlink() { 0 } else { pgdata::bytes_below(&wal) };
+        let inside = if wal.is_symlink() {
+            0
+        } else {
+            pgdata::bytes_below(&wal)
+        };
         recovery::fits(&home, own.saturating_sub(inside))?;
     }
-    let mut history: History = recovery::own_history(view, &data_dir)?;
+    let mut history = recovery::own_history(view, &data_dir)?;
     if let Some(position) = assigned.must_reach {
         history = history.reaching(position);
     }
@@ -103,7 +108,9 @@ async fn prove(programs: &Programs, view: &ClusterView, assigned: &Assignment) -
     let recovered = recovery::recover(programs, request).await?;
     recovery::check(&recovered).await?;
     Ok(Proved {
-        reached: recovered.last_commit.map(|at| WallTime(at.as_millisecond())),
+        reached: recovered
+            .last_commit
+            .map(|at| WallTime(at.as_millisecond())),
         backup: Some(recovered.backup).filter(|_| !is_method),
     })
 }
@@ -224,9 +231,8 @@ impl Service {
         };
         let leader = view.leader_name().and_then(|name| view.member(name));
         let is_outdated = leader.and_then(|leader| leader.timeline) > Some(assigned.timeline);
-        let declines = is_outdated
-            || self.store.in_procedure
-            || must_yield(&self.status, assigned.on_leader);
+        let declines =
+            is_outdated || self.store.in_procedure || must_yield(&self.status, assigned.on_leader);
         let started = clock::wall();
         let begin = |record: &mut Record| {
             if record.assigned_to(&me) != Some((id, &assigned)) {
@@ -245,7 +251,12 @@ impl Service {
         }
     }
 
-    fn outcome(&self, id: u64, seconds: u64, end: Result<Option<Proved>>) -> Result<Trial, Decline> {
+    fn outcome(
+        &self,
+        id: u64,
+        seconds: u64,
+        end: Result<Option<Proved>>,
+    ) -> Result<Trial, Decline> {
         let mut trial = Trial {
             id,
             member: self.status.settings.me.clone(),

@@ -87,6 +87,7 @@ pub(super) async fn stay_parked(loader: Loader, first: Meaning) -> Result<Ending
     let rest = crate::rest::serve(RestState {
         loader: Some(loader),
         parked: true,
+        backup: Default::default(),
         requests,
         etcd: Arc::new(EtcdClient::open(
             &config.etcd,

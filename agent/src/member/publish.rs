@@ -1,6 +1,7 @@
 //! What the REST server gets from the HA loop.
 
 use super::Member;
+use crate::backup::Handle;
 use crate::clock;
 use crate::rest::{RestRequest, RestState};
 use garden_report::rest::Published;
@@ -13,7 +14,11 @@ use tokio::sync::mpsc;
 
 impl Member {
     /// The state and channels that the REST server uses.
-    pub(super) fn rest_state(&self, requests: mpsc::Sender<RestRequest>) -> RestState {
+    pub(super) fn rest_state(
+        &self,
+        requests: mpsc::Sender<RestRequest>,
+        backup: Handle,
+    ) -> RestState {
         RestState {
             published: self.published.subscribe(),
             parked: false,
@@ -25,6 +30,7 @@ impl Member {
             journal: self.journal.reader(),
             postgres: self.context.clone(),
             loader: Some(self.loader.clone()),
+            backup,
         }
     }
 

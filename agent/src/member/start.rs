@@ -16,7 +16,7 @@ use crate::lease::peers::Peers;
 use crate::lease::{Etcd, EtcdEvent};
 use crate::log::TelemetryGuard;
 use crate::postgres::{PgContext, PgEvent, Postgres, pgdata};
-use crate::rest::{RestError, RestHandle, RestRequest, RestState};
+use crate::rest::{RestError, RestHandle, RestRequest};
 use garden_client::etcd::EtcdError;
 use garden_client::etcd::old_store::OldStoreError;
 use garden_client::tls::TlsError;
@@ -167,8 +167,7 @@ async fn take_part(
     for event in early.into_iter().chain(snapshot.map(EtcdEvent::Snapshot)) {
         member.etcd_event(event);
     }
-    let state = member.rest_state(channels.requests);
-    member.rest = Some(serve(state).await?);
+    member.rest = Some(serve(&member, channels.requests).await?);
     crate::systemd::ready();
     let inputs = Inputs {
         etcd: etcd_events,
@@ -191,14 +190,24 @@ async fn take_part(
     }
 }
 
-/// Starts the REST API, and the care of the WAL archive, which needs the same view of the member.
-async fn serve(state: RestState) -> Result<RestHandle, RestError> {
+/// Starts the REST API, and the care of the WAL archive and the backups, which need the same view of the member.
+fn serve(
+    member: &Member,
+    requests: mpsc::Sender<RestRequest>,
+) -> impl Future<Output = Result<RestHandle, RestError>> + use<> {
+    let backup = crate::backup::spawn(
+        member.context.clone(),
+        member.peers.clone(),
+        member.etcd.clone(),
+        member.published.subscribe(),
+    );
+    let state = member.rest_state(requests, backup);
     tokio::spawn(crate::archive::keep_whole(
         state.postgres.clone(),
         state.peers.clone(),
         state.published.clone(),
     ));
-    crate::rest::serve(state).await
+    crate::rest::serve(state)
 }
 
 /// The settings before etcd answers. They come from the local files and from the copy of the dynamic configuration in

@@ -30,7 +30,8 @@ async fn accept(shared: &Shared, request: Request) -> Result<Answer, Answer> {
 }
 
 fn parse<T: DeserializeOwned>(body: Map<String, Value>) -> Result<T, Answer> {
-    serde_json::from_value(Value::Object(body)).map_err(|error| Answer::text(400, error.to_string()))
+    serde_json::from_value(Value::Object(body))
+        .map_err(|error| Answer::text(400, error.to_string()))
 }
 
 /// `GET /backup`. A listing costs requests to S3, so `fresh` is for the callers of protected routes.

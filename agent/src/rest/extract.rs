@@ -33,7 +33,8 @@ impl FromRequestParts<Arc<Shared>> for Now {
 
 /// Decides how much of the dynamic configuration an open route shows to its caller.
 pub(super) struct Reader {
-    sees_secrets: bool,
+    /// The caller would pass the protected routes.
+    pub(super) sees_secrets: bool,
 }
 
 impl Reader {

@@ -17,6 +17,7 @@
 pub(crate) mod access;
 mod answer;
 mod archive;
+mod backup;
 mod certificates;
 mod config;
 mod connections;
@@ -76,6 +77,8 @@ pub struct RestState {
     pub journal: crate::journal::JournalReader,
     /// Access to the local PostgreSQL, for `/garden` and `/garden/logins`.
     pub postgres: PgContext,
+    /// The state of backups, and the way to request one.
+    pub backup: crate::backup::Handle,
 }
 
 /// Where the HA loop sends the status code and the text of its answer.

@@ -110,6 +110,8 @@ fn body(known: &Operation) -> Value {
             "schedule": text, "role": {"enum": ["primary", "standby_leader", "replica"]},
             "postgres_version": text, "timeout": any, "restart_pending": flag, "now": flag, "wait": flag,
         }),
+        "backup" => json!({"kind": {"enum": ["full", "incremental", null]}}),
+        "backup/verify" => json!({"member": text}),
         "reinitialize" => json!({"force": flag, "from-leader": flag}),
         "failsafe" => json!({
             "name": text, "conn_url": text, "api_url": text,

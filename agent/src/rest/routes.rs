@@ -7,8 +7,8 @@ use super::extract::{BODY_BYTES_MAX, Parameters};
 use super::report;
 use super::shared::Shared;
 use super::{
-    archive, config, handover, heartbeats, jobs, logins, lost, maintenance, openapi, procedure,
-    profile, read, ui,
+    archive, backup, config, handover, heartbeats, jobs, logins, lost, maintenance, openapi,
+    procedure, profile, read, ui,
 };
 use axum::Router;
 use axum::extract::{DefaultBodyLimit, Extension, State};
@@ -94,6 +94,10 @@ pub(super) fn router(shared: Arc<Shared>) -> Router {
         .on(operation("GET", "garden/archive", Open, NoBody, &[200], "Which WAL files are known to be archived, and which of the others this member has."), archive::report)
         .on(operation("GET", "garden/archiver", Checked, NoBody, &[200, 401, 403], "For how many WAL files a shutdown would wait."), archive::archiver)
         .on(operation("DELETE", "garden/archive", Checked, NoBody, &[200, 401, 403, 404], "Accept the reported gap in the WAL archive."), archive::accept_gap)
+        .on(operation("GET", "backup", Open, NoBody, &[200, 403, 503], "The state of backups and trial restores. With `fresh=1`, which is protected, the leader reads the repository first."), backup::show)
+        .on(operation("POST", "backup", Checked, Optional, &[202, 400, 401, 403, 409, 503], "Make a backup that begins after this request. Only the leader accepts it."), backup::start)
+        .on(operation("POST", "backup/verify", Checked, Optional, &[202, 400, 401, 403, 409, 503], "Run a trial restore. Only the leader accepts it."), backup::verify)
+        .on(operation("POST", "backup/take-over", Checked, NoBody, &[202, 401, 403, 409, 503], "Make this cluster the one that writes to the repository. Only the leader accepts it."), backup::take_over)
         .on(operation("GET", "garden/profile", Members, NoBody, &[200, 401, 403, 503], "The settings, access rules and certificate with which this member would lead."), profile::show)
         .on(operation("GET", "garden/lost", Checked, NoBody, &[200, 401, 403], "The diverged WAL that this member has discarded, with its commits by table."), lost::list)
         .on(operation("POST", "garden/lost", Checked, NoBody, &[200, 401, 403, 409], "Allow this member to discard the commits for which it awaits approval."), lost::approve)

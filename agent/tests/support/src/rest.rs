@@ -231,6 +231,7 @@ impl Server {
         let (_, cluster) = watch::channel(Arc::default());
         let handle = serve(RestState {
             parked: false,
+            backup: Default::default(),
             published: published_rx,
             loader: None,
             requests: requests_tx,

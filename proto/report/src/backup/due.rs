@@ -120,7 +120,10 @@ mod tests {
             let full = Schedule::OFF;
             Schedules { full, incremental }.next(None, WallTime(5), WallTime(9))
         };
-        assert_eq!(first(Schedule::INCREMENTAL), Some((WallTime(5), Kind::Full)));
+        assert_eq!(
+            first(Schedule::INCREMENTAL),
+            Some((WallTime(5), Kind::Full))
+        );
         assert_eq!(first(Schedule::OFF), None);
     }
 

@@ -2,10 +2,14 @@
 
 pub mod catalog;
 pub mod choice;
+pub mod coverage;
+pub mod due;
 pub mod listing;
 pub mod ownership;
+pub mod record;
 pub mod schedule;
 pub mod state;
+pub mod waiting;
 
 pub use catalog::{Backup, Catalog, Kind};
 pub use schedule::{BadSchedule, Schedule};

@@ -26,12 +26,17 @@ impl Growth {
         {
             self.0.pop_front();
         }
-        if self.0.back().is_none_or(|(at, _)| now.since(*at) >= SPACING) {
+        if self
+            .0
+            .back()
+            .is_none_or(|(at, _)| now.since(*at) >= SPACING)
+        {
             self.0.push_back((now, waiting));
         }
         let (since, before) = self.0.front()?;
         let span = Some(now.since(*since)).filter(|span| *span >= SHORTEST)?;
-        let millis = (u128::from(free) * span.as_millis()).checked_div((waiting - before).into())?;
+        let millis =
+            (u128::from(free) * span.as_millis()).checked_div((waiting - before).into())?;
         u64::try_from(millis / 1000).ok()
     }
 }
