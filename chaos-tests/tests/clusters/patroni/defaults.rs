@@ -28,7 +28,7 @@ fn the_dry_run_announces_quorum_until_the_owner_has_chosen() {
         let systemd = Systemd::new(&cluster)?;
         let said = systemd.migrate(&cluster, leader, &["--dry-run"]).await?;
         let announced = [
-            "sets it to quorum",
+            "will set it to quorum",
             "one round trip",
             "synchronous_mode=false",
         ];

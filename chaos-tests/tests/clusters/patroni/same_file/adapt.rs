@@ -285,7 +285,7 @@ fn without_missing_libraries(line: &str) -> String {
 }
 
 #[test]
-fn only_addresses_ports_and_paths_are_replaced() {
+fn only_addresses_ports_paths_and_missing_defaults_are_changed() {
     let place = Place {
         address: Ipv4Addr::new(10, 77, 0, 11),
         nodes: [Ipv4Addr::new(10, 77, 0, 11), Ipv4Addr::new(10, 77, 0, 12)],
@@ -297,8 +297,8 @@ fn only_addresses_ports_and_paths_are_replaced() {
     };
     let text = "name: 'db1'\nnamespace: /db/\netcd3: {hosts: 'a:2379,b:2379'}\npostgresql:\n  listen: 0.0.0.0:5432\n  \
                 connect_address: pg0:5432\n  data_dir: /var/data/\n  pg_hba: [host replication all 192.168.1.4/32 md5]\n";
-    let wanted = "name: 'db2'\nnamespace: /db/\netcd3: {hosts: '10.77.0.1:2,10.77.0.1:2'}\npostgresql:\n  listen: 0.0.0.0:15\n  \
-                  connect_address: 10.77.0.11:15\n  data_dir: /r/var/data/\n  pg_hba: [host replication all 10.77.0.12/32 md5]\n";
+    let wanted = "name: 'db2'\nnamespace: /db/\netcd3: {hosts: '10.77.0.1:2,10.77.0.1:2'}\npostgresql:\n  use_pg_rewind: false\n  \
+                  listen: 0.0.0.0:15\n  connect_address: 10.77.0.11:15\n  data_dir: /r/var/data/\n  pg_hba: [host replication all 10.77.0.12/32 md5]\n";
     let leaves = leaves(text).expect("YAML");
     assert_eq!(adapted(text, &leaves, &place), wanted);
 }
