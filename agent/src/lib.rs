@@ -31,6 +31,7 @@ mod alarm;
 mod archive;
 mod backup;
 pub mod cli;
+mod copy;
 pub mod fuzz_entry;
 pub mod hangup;
 pub mod journal;

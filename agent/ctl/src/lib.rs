@@ -22,6 +22,7 @@ mod actions;
 #[cfg(test)]
 mod agreement;
 mod args;
+mod copy;
 mod doctor;
 mod error;
 mod keys;
@@ -182,6 +183,7 @@ async fn run(cli: Cli) -> CtlResult<()> {
         Command::Restart(args) => member_actions::restart(session, args).await,
         Command::Roll(args) => roll::roll(session, args).await,
         Command::Upgrade(args) => procedure::upgrade(session, args).await,
+        Command::Restore(args) if args.copy.copy => copy::copy(session, args).await,
         Command::Restore(args) => procedure::restore(session, args).await,
         Command::AdoptUpgrade(args) => adopt_upgrade::adopt_upgrade(session, args).await,
         Command::Reload(args) => member_actions::reload(session, args).await,

@@ -8,6 +8,7 @@
 //! garden-agent guardian …                                    the postmaster's parent (internal)
 //! garden-agent fetch-wal …                                   the wrapper around restore_command (internal)
 //! garden-agent archive-push …                                the archive_command of garden.backup (internal)
+//! garden-agent clone ORIGINAL FILE …                         create a staging cluster from a backup
 //! garden-agent recover [CONFIG] --into DIR …                 recover a backup, without a cluster
 //! garden-agent replay FILE                                   repeat the decisions of a journal
 //! garden-agent --print-schema                                a JSON schema of the file, for editors
@@ -66,6 +67,8 @@ pub enum Invocation {
     FetchWal(crate::postgres::fetch_wal::Args),
     /// Archive a WAL file for PostgreSQL.
     ArchivePush(crate::repository::gate::Args),
+    /// Create a staging cluster.
+    Staging(Box<super::clone::Args>),
     /// Recover a backup into a directory.
     Recover(super::recover::Args),
     /// Replay the decisions in a journal.
@@ -138,6 +141,8 @@ enum Command {
     /// The archive_command of garden.backup (started by PostgreSQL)
     #[command(hide = true)]
     ArchivePush(crate::repository::gate::Args),
+    /// Create a staging cluster from the backups of another cluster, and run its agent
+    Clone(Box<super::clone::Args>),
     /// Recover a backup into a directory, without a cluster or etcd
     Recover(super::recover::Args),
     /// Replay the decisions in a journal, and report whether this version makes the same decisions
@@ -165,6 +170,7 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Invocation
         Some(Command::Guardian { arguments }) => return Ok(Invocation::Guardian(arguments)),
         Some(Command::FetchWal(args)) => return Ok(Invocation::FetchWal(args)),
         Some(Command::ArchivePush(args)) => return Ok(Invocation::ArchivePush(args)),
+        Some(Command::Clone(args)) => return Ok(Invocation::Staging(args)),
         Some(Command::Recover(args)) => return Ok(Invocation::Recover(args)),
         Some(Command::Replay { file }) => return Ok(Invocation::Replay(file)),
         Some(Command::Completion(args)) => return Ok(Invocation::Completion(args.shell)),

@@ -3,6 +3,7 @@
 
 pub mod args;
 pub mod check;
+pub mod clone;
 pub mod describe;
 pub mod exit;
 pub mod recover;

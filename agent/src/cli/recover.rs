@@ -2,7 +2,7 @@
 
 use crate::postgres::{PgContext, pgdata};
 use crate::recovery::{
-    self, History, Programs, Purpose, Recovered, Request, Source, Target, examine,
+    self, History, Programs, Purpose, Recovered, Request, Source, Target, examine, staging,
 };
 use crate::repository::Repository;
 use anyhow::{Context, Result, bail, ensure};
@@ -64,6 +64,12 @@ pub struct Args {
     /// The data is for the bootstrap of this member
     #[arg(long, hide = true, conflicts_with = "keep_running")]
     bootstrap: bool,
+    /// The data is for a staging cluster
+    #[arg(long, hide = true)]
+    staging: bool,
+    /// The script for the staging cluster's data
+    #[arg(long, hide = true, requires = "staging")]
+    after: Option<PathBuf>,
 }
 
 /// Runs the command.
@@ -194,6 +200,10 @@ async fn run(args: &Args, programs: &Programs, request: Request) -> Result<()> {
     let result = finish(args, &copy).await;
     if result.is_err() {
         copy.server.abort().await;
+        if args.staging {
+            // It may still have the original's passwords, and data that was to be masked.
+            recovery::discard(programs, &copy.server.programs.ctx.data_dir()).await?;
+        }
     }
     result
 }
@@ -238,7 +248,10 @@ async fn finish(args: &Args, copy: &Recovered) -> Result<()> {
             dir.display()
         ));
     }
-    server.stop().await?;
+    match args.staging {
+        true => staging::detach(server, args.after.as_deref()).await?,
+        false => server.stop().await?,
+    }
     match args.bootstrap {
         true => recovery::record_replacement(&dir, copy.identity.1, copy.present),
         false => Ok(()),

@@ -1,9 +1,10 @@
 //! Waits until the archive has all WAL that the primary and its predecessors have written so far.
 
-use crate::postgres::connect;
 use crate::postgres::context::Archiving;
+use crate::postgres::{PgContext, connect};
 use crate::recovery::Programs;
 use anyhow::{Result, bail, ensure};
+use garden_report::copy::Archived;
 use proto::wal::Timeline;
 use std::time::{Duration, Instant};
 
@@ -62,6 +63,29 @@ pub(super) async fn catch_up(programs: &Programs) -> Result<Option<Timeline>> {
     }
     let timeline = u32::from_str_radix(last.get(..8).unwrap_or_default(), 16)?;
     Ok(archives_alone.then_some(Timeline(timeline)))
+}
+
+/// Archives all WAL so far, for a copy on any member. An archive that fails or hangs is part of the result.
+///
+/// # Errors
+/// This server is no primary.
+pub async fn archive_now(ctx: &PgContext) -> Result<Archived> {
+    const POSITION: &str = "SELECT pg_catalog.pg_current_wal_insert_lsn()::text";
+    let client = connect::superuser_to(ctx, None, "garden-agent copy").await?;
+    let row = client.query_one(POSITION, &[]).await?;
+    let programs = Programs::new(ctx.clone());
+    let archived = tokio::time::timeout(STALL_LIMIT, async {
+        match catch_up(&programs).await? {
+            Some(timeline) => await_former_leaders(&programs, timeline).await,
+            None => Ok(()),
+        }
+    });
+    let error = match archived.await {
+        Ok(result) => result.err().map(|err| format!("{err:#}")),
+        Err(_) => Some(programs.activity.borrow().clone()),
+    };
+    let position = row.try_get::<_, &str>(0)?.parse()?;
+    Ok(Archived { position, error })
 }
 
 /// Just after a change of leader, the agents have yet to archive what the old leader has left; see [`crate::archive`].

@@ -16,6 +16,7 @@ mod survey;
 mod upgrade;
 mod worker;
 
+pub use archive::archive_now;
 pub use state::State;
 pub use steps::{Order, position};
 pub use survey::obstacles_to_a_restore;

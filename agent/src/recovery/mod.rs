@@ -22,6 +22,7 @@ mod private;
 mod programs;
 mod replay;
 mod request;
+pub mod staging;
 mod tablespaces;
 
 pub use check::check;
@@ -30,7 +31,7 @@ pub use history::{own_history, record_replacement};
 pub use place::{NoRoom, create_private, discard, fits, remove};
 pub use private::{PORT, Private, tail};
 pub use programs::Programs;
-pub use replay::reopen;
+pub use replay::{guarded, reopen};
 pub use request::{Purpose, Request, Source, Target};
 
 use anyhow::{Result, ensure};

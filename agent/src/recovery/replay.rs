@@ -10,6 +10,7 @@ use garden_report::backup::choice::Plan;
 use jiff::{SignedDuration, Timestamp};
 use proto::ids::SystemId;
 use proto::wal::{Lsn, Timeline, TimelineHistory};
+use std::path::Path;
 use std::process::Stdio;
 use tokio::io::AsyncWriteExt;
 
@@ -45,14 +46,17 @@ pub async fn reopen(copy: &Private) -> Result<()> {
 
 /// Recovers the copy, and leaves it running.
 pub(super) async fn run(copy: &Private, request: &Request, plan: &Plan) -> Result<End> {
-    let mut shell = Tool::new("/bin/sh", ["-c", LEASH])
-        .arg(&request.dir)
-        .command();
+    guarded(&request.dir, compared(copy, request, plan)).await
+}
+
+/// Runs `replay`, during which the server in `dir` ends with this process, and cannot add a tablespace.
+pub async fn guarded<T>(dir: &Path, replay: impl Future<Output = Result<T>>) -> Result<T> {
+    let mut shell = Tool::new("/bin/sh", ["-c", LEASH]).arg(dir).command();
     shell.stdin(Stdio::piped()).stdout(Stdio::null());
     let mut leash = shell.stderr(Stdio::null()).spawn()?;
-    tablespaces::lock(&request.dir)?;
-    let end = compared(copy, request, plan).await?;
-    tablespaces::unlock(&request.dir);
+    tablespaces::lock(dir)?;
+    let end = replay.await?;
+    tablespaces::unlock(dir);
     let mut pipe = leash.stdin.take().context("the shell has no input")?;
     pipe.write_all(b"\n").await?;
     leash.wait().await?;
@@ -91,7 +95,7 @@ async fn compared(copy: &Private, request: &Request, plan: &Plan) -> Result<End>
          Wait until it is archived, or give an earlier time",
         fork.parent
     );
-    if let Some(target) = request.target.time() {
+    if let Target::Time(target) = request.target {
         ensure!(
             end.last_commit <= Some(target),
             "the archive has grown beyond the target meanwhile: repeat the command"
@@ -101,7 +105,9 @@ async fn compared(copy: &Private, request: &Request, plan: &Plan) -> Result<End>
             || matches!(request.source, Source::Repository(_))
             || plan.backup.from + SignedDuration::from_secs(1) <= target;
         ensure!(is_before, method::too_new(plan.backup.from));
-    } else if let Some(text) = missing(copy, request, plan, &end).await? {
+    } else if request.target == Target::Latest
+        && let Some(text) = missing(copy, request, plan, &end).await?
+    {
         ensure!(
             request.accept_short,
             "{text}. Add --accept-short to keep the data up to there"
@@ -116,8 +122,11 @@ async fn reaches(copy: &Private, request: &Request, target: Target) -> Result<bo
     let stop = match target {
         Target::Latest => None,
         Target::Time(time) => Some(format!("recovery_target_time={}", files::time_text(time))),
+        Target::Before(position, _) => Some(format!("recovery_target_lsn={position}")),
     };
-    let settings = Vec::from_iter(RECOVERY.into_iter().chain(stop.as_deref()));
+    let mut settings = Vec::from_iter(RECOVERY.into_iter().chain(stop.as_deref()));
+    settings
+        .extend(matches!(target, Target::Before(..)).then_some("recovery_target_inclusive=off"));
     copy.programs.doing("recovering");
     let mut started = copy.start(&settings).await;
     if started.is_err() && tablespaces::may_create(copy, request)? {

@@ -8,6 +8,7 @@ use garden_config::layout::Layout;
 use garden_config::secret::Secret;
 use jiff::Timestamp;
 use proto::ids::SystemId;
+use proto::wal::Lsn;
 use std::path::PathBuf;
 
 /// Where the backups are.
@@ -35,6 +36,8 @@ pub enum Target {
     Latest,
     /// Before the first commit after this time.
     Time(Timestamp),
+    /// Before the record at this position, which was written at this time.
+    Before(Lsn, Timestamp),
 }
 
 impl Target {
@@ -42,7 +45,7 @@ impl Target {
     pub fn time(self) -> Option<Timestamp> {
         match self {
             Self::Latest => None,
-            Self::Time(time) => Some(time),
+            Self::Time(time) | Self::Before(_, time) => Some(time),
         }
     }
 }

@@ -22,6 +22,7 @@ mod certificates;
 mod config;
 mod connections;
 mod conversation;
+mod copy;
 mod extract;
 mod handover;
 mod heartbeats;

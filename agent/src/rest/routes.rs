@@ -7,7 +7,7 @@ use super::extract::{BODY_BYTES_MAX, Parameters};
 use super::report;
 use super::shared::Shared;
 use super::{
-    archive, backup, config, handover, heartbeats, jobs, logins, lost, maintenance, openapi,
+    archive, backup, config, copy, handover, heartbeats, jobs, logins, lost, maintenance, openapi,
     procedure, profile, read, ui,
 };
 use axum::Router;
@@ -91,6 +91,12 @@ pub(super) fn router(shared: Arc<Shared>) -> Router {
         .on(operation("POST", "garden/checkpoint", Checked, NoBody, &[200, 401, 403, 503], "Run CHECKPOINT, and respond when it has ended."), maintenance::checkpoint)
         .on(operation("POST", "garden/analyze", Checked, NoBody, &[200, 401, 403, 503], "Run ANALYZE in all databases, and respond when it has ended."), maintenance::analyze)
         .on(step, procedure::step)
+        .on(operation("GET", "garden/copy", Checked, NoBody, &[200, 401, 403], "The restored copy that this member keeps or makes, or null."), copy::status)
+        .on(operation("POST", "garden/copy", Checked, Mandatory, &[202, 400, 401, 403, 409, 411, 503], "Begin a copy of the data at a time, or before the drop of a table."), copy::begin)
+        .on(operation("DELETE", "garden/copy", Checked, NoBody, &[202, 400, 401, 403], "Remove the copy; with `id`, only that one."), copy::remove)
+        .on(operation("POST", "garden/copy/archive", Checked, NoBody, &[200, 401, 403, 409], "Let this primary archive all its WAL, and respond with its position."), copy::archive)
+        .on(operation("POST", "garden/copy/dump", Checked, Mandatory, &[202, 400, 401, 403, 409, 411], "Begin to dump a table of the copy. It needs a password or a client certificate."), copy::dump)
+        .on(operation("GET", "garden/copy/dump", Checked, NoBody, &[200, 400, 401, 403, 409], "Up to 4 MB of the dump `id`, from `offset` on. It needs a password or a client certificate."), copy::part)
         .on(operation("GET", "garden/archive", Open, NoBody, &[200], "Which WAL files are known to be archived, and which of the others this member has."), archive::report)
         .on(operation("GET", "garden/archiver", Checked, NoBody, &[200, 401, 403], "For how many WAL files a shutdown would wait."), archive::archiver)
         .on(operation("DELETE", "garden/archive", Checked, NoBody, &[200, 401, 403, 404], "Accept the reported gap in the WAL archive."), archive::accept_gap)

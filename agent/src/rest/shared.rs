@@ -41,6 +41,8 @@ pub(super) struct Shared {
     pub(super) maintenance: Maintenance,
     /// Runs the steps of an upgrade or a restore; `None` once this process is ending for one of them.
     pub(super) procedure: tokio::sync::Mutex<Option<crate::procedure::Worker>>,
+    /// The copy of `gardenctl restore --copy`.
+    pub(super) copies: crate::copy::Copies,
     /// Which failovers synchronous replication protected, for the metric `garden_lost_commits`.
     pub(super) covers: Covers,
 }
@@ -64,6 +66,7 @@ impl Shared {
             heartbeats: Arc::new(Semaphore::new(heartbeats::CONNECTIONS_MAX)),
             maintenance: Maintenance::default(),
             procedure: tokio::sync::Mutex::new(Some(Default::default())),
+            copies: Default::default(),
             covers: Covers::default(),
         }
     }

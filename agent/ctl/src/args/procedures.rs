@@ -2,6 +2,7 @@
 
 use super::Force;
 use clap::Args;
+use std::path::PathBuf;
 
 /// What both commands share.
 #[derive(Clone, Debug, Args)]
@@ -51,7 +52,7 @@ pub struct Upgrade {
 #[derive(Clone, Debug, Args)]
 pub struct Restore {
     /// Keep the commits up to this time, such as '2026-11-25 04:05:06+01'. Without a zone it is local time. 'latest' is the end of the archive
-    #[arg(long, value_name = "TIME", required_unless_present_any = ["back", "finish"])]
+    #[arg(long, value_name = "TIME", required_unless_present_any = ["back", "finish", "copy"])]
     pub to: Option<String>,
     /// Follow this timeline of the archive instead of the cluster's own history
     #[arg(long, value_name = "NUMBER", conflicts_with_all = ["back", "finish"], value_parser = clap::value_parser!(u32).range(1..))]
@@ -59,7 +60,7 @@ pub struct Restore {
     /// If the archive ends before the target or has a gap, keep the data up to there
     #[arg(long, conflicts_with_all = ["back", "finish"])]
     pub accept_short: bool,
-    /// The member that restores the backup, and then leads. Default: the leader
+    /// The member that restores the backup, and then leads. Default: the leader; with --copy, a standby
     #[arg(long, value_name = "NAME")]
     pub member: Option<String>,
     /// In strict mode: the leader alone acknowledges commits until a standby has been cloned. Otherwise they wait
@@ -69,5 +70,30 @@ pub struct Restore {
     #[arg(long)]
     pub no_hold: bool,
     #[command(flatten)]
+    pub copy: CopyOptions,
+    #[command(flatten)]
     pub course: Course,
+}
+
+/// The options of `restore --copy`.
+#[derive(Clone, Debug, Args)]
+pub struct CopyOptions {
+    /// Only open a copy for queries, and never replace the cluster's data. Without other options: show the open copy
+    #[arg(long, conflicts_with_all = ["back", "finish", "dry_run", "without", "write_without_standby", "no_hold"])]
+    pub copy: bool,
+    /// With --copy: stop just before the last drop of this table, written as in SQL
+    #[arg(long, value_name = "TABLE", requires = "copy", conflicts_with = "to")]
+    pub before_drop: Option<String>,
+    /// With --copy: write a table to this new file as an SQL script, and remove the copy
+    #[arg(long, value_name = "FILE", requires = "copy")]
+    pub dump: Option<PathBuf>,
+    /// The table for --dump. Default: that of --before-drop
+    #[arg(long, value_name = "TABLE", requires = "dump")]
+    pub table: Option<String>,
+    /// With --copy: the database of the table. Default: any
+    #[arg(long, value_name = "NAME", requires = "copy")]
+    pub database: Option<String>,
+    /// With --copy: remove the copy
+    #[arg(long, requires = "copy", conflicts_with_all = ["to", "before_drop", "dump"])]
+    pub remove: bool,
 }

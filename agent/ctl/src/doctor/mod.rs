@@ -9,6 +9,7 @@ mod agents;
 mod certificates;
 mod checks;
 mod commits;
+mod copies;
 mod evidence;
 mod exposure;
 mod former_names;
@@ -204,6 +205,7 @@ pub async fn doctor(session: &Session, args: Doctor) -> CtlResult<()> {
         cluster = look().await?;
         findings = examine(session, &mut cluster).await?;
     }
+    findings.extend(copies::findings(session, &cluster).await);
     let failures = versions::next_start(session, &cluster).await;
     members::add_start_failures(&mut findings, failures);
     let failed = has(&findings, Level::Fail) || has(&findings, Level::Unchecked);

@@ -21,6 +21,7 @@ mod status;
 mod stop;
 mod upgrade;
 
-pub use restore::restore;
+pub use restore::{goal, restore};
+pub use run::primary;
 pub use status::{outage, unfinished};
 pub use upgrade::upgrade;

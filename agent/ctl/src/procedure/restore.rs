@@ -20,6 +20,12 @@ use proto::wal::{Lsn, Timeline};
 
 /// `restore`.
 pub async fn restore(session: &Session, args: Restore) -> CtlResult<()> {
+    // clap waives a required option that conflicts with a given one, such as --copy beside --no-hold.
+    let copy = &args.copy;
+    let names = [&copy.table, &copy.before_drop, &copy.database];
+    if copy.remove || copy.dump.is_some() || names.iter().any(|name| name.is_some()) {
+        return says("these options are for a copy", "add --copy");
+    }
     let goal = args.to.as_deref().map(goal).transpose()?;
     let mut run = match (
         course::open(session, &args.course, "restore", goal).await?,
@@ -42,7 +48,8 @@ pub async fn restore(session: &Session, args: Restore) -> CtlResult<()> {
     Ok(())
 }
 
-fn goal(text: &str) -> CtlResult<Goal> {
+/// Reads the value of `--to`, and prints how it was understood.
+pub fn goal(text: &str) -> CtlResult<Goal> {
     if text.trim().eq_ignore_ascii_case("latest") {
         say!("Target: the end of the archive.");
         return Ok(Goal::Restore(LATEST));

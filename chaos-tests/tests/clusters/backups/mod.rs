@@ -1,4 +1,5 @@
 //! The backups that the agents make, the recovery from them, and copies. These tests need pgBackRest.
 
+mod copies;
 mod recovery;
 mod stalled_archive;

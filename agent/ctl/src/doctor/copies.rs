@@ -1,0 +1,23 @@
+//! Reports the copies of `restore --copy`, which take room on a member's disk.
+
+use super::Finding;
+use super::notes::Notes;
+use crate::access::cluster::Cluster;
+use crate::access::session::Session;
+use crate::copy::{REMOVE, existing};
+use garden_report::copy::Stage;
+
+/// A warning for each open copy. Other checks report the members that do not respond.
+pub async fn findings(session: &Session, cluster: &Cluster) -> Vec<Finding> {
+    let mut notes = Notes::default();
+    for (member, status) in existing(session, cluster, false).await {
+        if let Stage::Open { until, .. } = status.stage {
+            let text = format!(
+                "{} keeps a restored copy of the data until {until}. If it is not needed, run `{REMOVE}`",
+                member.name
+            );
+            notes.warn("copies", text);
+        }
+    }
+    notes.into_findings()
+}

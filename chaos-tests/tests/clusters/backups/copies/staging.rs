@@ -1,0 +1,193 @@
+//! `garden-agent clone`.
+
+use super::{back_up_again, builder, digest, run_in, script};
+use anyhow::{Context, Result, ensure};
+use chaos_tests::backups::{LIMIT, archive_all, backed_up, files, new_directory, repository};
+use chaos_tests::procedures::{shell, whole};
+use chaos_tests::template::{SCOPE, SUPERUSER_PASSWORD};
+use chaos_tests::{Cluster, cluster_test, wait};
+use nix::sys::signal::Signal;
+use serde_json::Value;
+use std::path::{Path, PathBuf};
+
+/// Everything with which a copy could act as production does. pg_cron is not installed, so a table stands for its jobs.
+const PRODUCTION: &str = "CREATE TABLE orders AS SELECT n, 'customer ' || n % 3 AS name FROM generate_series(1, 1000) n; ANALYZE;
+    CREATE ROLE app LOGIN PASSWORD 'app-secret';
+    CREATE SCHEMA cron; CREATE TABLE cron.job AS SELECT true AS active;
+    CREATE FOREIGN DATA WRAPPER wrapper; CREATE SERVER other FOREIGN DATA WRAPPER wrapper;
+    CREATE USER MAPPING FOR app SERVER other OPTIONS (password 'other-secret');
+    CREATE SUBSCRIPTION feed CONNECTION 'host=/absent password=feed-secret' PUBLICATION feed WITH (connect = false);
+    ALTER SUBSCRIPTION feed ENABLE;
+    ALTER SYSTEM SET archive_mode = on; ALTER SYSTEM SET timezone = 'Asia/Tokyo';
+    SELECT format('ALTER SYSTEM SET archive_command = %L', 'touch $PWD.archived; ' || current_setting('archive_command')) \\gexec";
+
+const REMNANTS: &str = "SELECT (SELECT count(*) FROM cron.job WHERE active), (SELECT count(*) FROM pg_user_mapping),
+    (SELECT count(*) FROM pg_subscription WHERE subenabled OR subslotname IS NOT NULL OR subconninfo LIKE '%secret%'),
+    (SELECT count(*) FROM pg_stats WHERE tablename = 'orders' AND most_common_vals::text LIKE '%customer%'),
+    current_setting('archive_mode'), current_setting('restore_command'), current_setting('timezone')";
+
+struct Staging<'a> {
+    cluster: &'a Cluster,
+    dir: PathBuf,
+    port: u16,
+}
+
+impl Staging<'_> {
+    /// The command, with the etcd of production.
+    fn command(&self, file: &str, more: &str) -> Result<String> {
+        let (cluster, ports) = (self.cluster, self.cluster.ports());
+        Ok(format!(
+            "cd {} && {} clone {} {file} --from {} --etcd 127.0.0.1:{} --listen 127.0.0.1:{} --rest 127.0.0.1:{} {more}",
+            self.dir.display(),
+            cluster.binaries().agent.display(),
+            cluster.member(0)?.config.display(),
+            repository(cluster).display(),
+            ports.etcd,
+            self.port,
+            ports.rest + 1,
+        ))
+    }
+
+    fn refuses(&self, more: &str, text: &str) -> Result<()> {
+        let ran = shell(self.cluster.member(0)?, &self.command("refused.yml", more)?);
+        let printed = format!("{ran:?}");
+        ensure!(
+            ran.is_err() && printed.contains(text),
+            "{more} should fail with {text:?}: {printed}"
+        );
+        Ok(())
+    }
+
+    fn sql(&self, (user, password): (&str, &str), sql: &str) -> Result<String> {
+        let psql = format!(
+            "PGPASSWORD='{password}' psql -h 127.0.0.1 -p {} -U {user} -d postgres",
+            self.port
+        );
+        script(self.cluster, &psql, sql.as_bytes())
+    }
+
+    /// Waits until the new superuser's password is accepted, and returns it.
+    async fn password(&self) -> Result<String> {
+        let attempt = || -> Result<String> {
+            let file: Value =
+                serde_norway::from_str(&std::fs::read_to_string(self.dir.join("staging.yml"))?)?;
+            let password = file["postgresql"]["authentication"]["superuser"]["password"].as_str();
+            let password = password.context("no password")?;
+            let log = std::fs::read_to_string(self.dir.join("log"))?;
+            ensure!(log.contains("the leader with the lock"), "{log}");
+            self.sql(("postgres", password), "SELECT 1")?;
+            Ok(password.to_owned())
+        };
+        wait::until("staging", LIMIT, || async {
+            attempt().map_err(|err| format!("{err:#}"))
+        })
+        .await
+    }
+}
+
+fn content(dir: &Path) -> Result<Vec<(Vec<u8>, PathBuf)>> {
+    files(dir)
+        .into_iter()
+        .map(|path| Ok((std::fs::read(&path)?, path)))
+        .collect()
+}
+
+fn check_refusals(staging: &Staging<'_>) -> Result<()> {
+    staging.refuses("", "is not empty")?;
+    staging.refuses(&format!("--data-dir data --name {SCOPE}"), "another --name")?;
+    staging.refuses("--data-dir data --after absent.sql", "absent.sql")?;
+    staging.refuses("--data-dir data --to 2001-01-01T00:00Z", "backup")?;
+    ensure!(!staging.dir.join("refused.yml").exists());
+    std::fs::write(
+        staging.dir.join("open.sql"),
+        "BEGIN; UPDATE orders SET name = 'x';",
+    )?;
+    staging.refuses(
+        "--data-dir bad --name bad --after open.sql",
+        "has not committed",
+    )?;
+    let has_data = |path: &PathBuf| path.ends_with("pg_control");
+    ensure!(
+        !files(&staging.dir).iter().any(has_data),
+        "data without a mask is left"
+    );
+    Ok(())
+}
+
+#[test]
+fn a_staging_cluster_has_the_rows_and_nothing_else_of_production() {
+    cluster_test("copy_staging", async {
+        let cluster = backed_up(builder(1)?).await?;
+        let (leader, dir) = (whole(&cluster).await?, new_directory(&cluster, "staging")?);
+        let callback = format!(
+            "postgresql.callbacks.on_start=touch {}/called",
+            dir.display()
+        );
+        cluster
+            .ctl_ok(&["edit-config", "--force", "-s", &callback])
+            .await?;
+        run_in(&cluster, leader, "postgres", PRODUCTION)?;
+        back_up_again(&cluster).await?;
+        leader
+            .sql("INSERT INTO orders VALUES (0, 'customer after the backup')")
+            .await?;
+        let masked = leader
+            .sql(&digest("(SELECT n, 'masked' FROM orders)"))
+            .await?;
+        archive_all(leader).await?;
+        leader.signal_agent(Signal::SIGTERM)?;
+        ensure!(leader.wait_agent(LIMIT));
+        let (archive, settings) = (
+            content(&repository(&cluster))?,
+            cluster.ctl_ok(&["show-config"]).await?,
+        );
+
+        let port = cluster.ports().postgres + 1;
+        let staging = Staging {
+            cluster: &cluster,
+            dir: dir.clone(),
+            port,
+        };
+        check_refusals(&staging)?;
+        std::fs::write(dir.join("mask.sql"), "UPDATE orders SET name = 'masked'")?;
+        let command = staging.command("staging.yml", "--data-dir data --after mask.sql")?;
+        shell(leader, &format!("({command} >log 2>&1 &)"))?;
+        let password = staging.password().await?;
+        let own = ("postgres", password.as_str());
+        ensure!(staging.sql(own, &digest("orders"))? == masked);
+        let remnants = staging.sql(own, REMNANTS)?;
+        ensure!(remnants == "0|0|0|0|off||Asia/Tokyo", "{remnants}");
+        for login in [
+            ("postgres", SUPERUSER_PASSWORD),
+            ("app", "app-secret"),
+            ("replicator", "replicator-secret"),
+            ("rewind_user", "rewind-secret"),
+        ] {
+            let tried = format!("{:?}", staging.sql(login, "SELECT 1"));
+            ensure!(
+                tried.contains("password authentication failed"),
+                "{login:?}: {tried}"
+            );
+        }
+        staging.sql(
+            own,
+            "DELETE FROM orders; SELECT pg_switch_wal(); DROP SUBSCRIPTION feed; CHECKPOINT",
+        )?;
+        let ctl = cluster.binaries().ctl.display();
+        shell(
+            leader,
+            &format!(
+                "{ctl} -c {}/staging.yml restart staging --force",
+                dir.display()
+            ),
+        )?;
+        ensure!(
+            content(&repository(&cluster))? == archive,
+            "the repository has changed"
+        );
+        ensure!(!dir.join("called").exists() && !dir.join("data.archived").exists());
+        ensure!(cluster.ctl_ok(&["show-config"]).await? == settings);
+        std::fs::remove_file(dir.join("refused.yml"))?;
+        staging.refuses("--data-dir second", "another --name")
+    });
+}
