@@ -69,8 +69,21 @@ pub async fn upgradable(builder: Builder, layout: Layout) -> Result<Cluster> {
 /// # Errors
 /// When a variable is not set, or the cluster does not start.
 pub async fn upgradable_from(old: u32, builder: Builder, layout: Layout) -> Result<Cluster> {
+    upgradable_between(old, 18, builder, layout).await
+}
+
+/// Like [`upgradable`], with any two major versions.
+///
+/// # Errors
+/// When a variable is not set, or the cluster does not start.
+pub async fn upgradable_between(
+    old: u32,
+    new: u32,
+    builder: Builder,
+    layout: Layout,
+) -> Result<Cluster> {
     let cluster = prepare(builder)?;
-    for version in [old, 18] {
+    for version in [old, new] {
         let name = format!("GARDEN_POSTGRES_{version}");
         let dir = std::env::var_os(&name)
             .with_context(|| format!("set {name} to the directory of that version's programs"))?;

@@ -259,7 +259,8 @@ impl Service {
         });
         let has_recovered = before.0 && !trouble.0;
         let has_failed = reader.unlisted.is_some() || matches!(reader.claimed, Some(Err(_)));
-        if has_recovered && has_failed {
+        // The gate of a former writer fails until a claim has confirmed the take-over.
+        if (has_recovered && has_failed) || (trouble.0 && !before.0) {
             reader.look_again();
         } else if before.1 != trouble.1 || (is_behind && !has_failed && reader.is_settled()) {
             reader.list_again();

@@ -39,6 +39,14 @@ pub(super) async fn rehearse(
     let work = async {
         old.discard().await?;
         load_libraries(programs, state, &new).await?;
+        if programs.ctx.config().backup.repository.is_some() {
+            let work = state.work().join("pgbackrest");
+            // An interrupted rehearsal has left a stanza of other data.
+            recovery::remove(&work)?;
+            let created =
+                crate::repository::supports(&scratch.data_dir, &work, &programs.cancel).await;
+            created.context("install a pgBackRest that supports the new version")?;
+        }
         config_files::into_scratch(state, &scratch)?;
         let own = upgrade::server_as_member(programs, state, &scratch);
         own.start(&SCRATCH)

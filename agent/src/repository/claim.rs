@@ -52,8 +52,6 @@ struct Round<'a> {
     /// The text of `/backup_token`.
     stored: Option<String>,
     note: Note,
-    /// The token of the writer that this member has accepted before.
-    accepted: Option<String>,
 }
 
 impl Repository {
@@ -113,9 +111,13 @@ impl<'a> Round<'a> {
         cancel: &'a CancellationToken,
     ) -> Result<Self> {
         let this = repository.clone();
-        let (note, accepted) = blocking(move || {
+        let data_dir = ctx.data_dir();
+        let (note, has_data) = blocking(move || {
             this.write_conf()?;
-            Ok((notes::note(&this.home)?, notes::reader(&this.home)?))
+            Ok((
+                notes::note(&this.home)?,
+                data_dir.join("PG_VERSION").try_exists()?,
+            ))
         })
         .await?;
         let snapshot = etcd
@@ -138,7 +140,8 @@ impl<'a> Round<'a> {
         if system.is_some() && note.system != system {
             note.followed = None;
         }
-        if shared.token.is_none() && note.claim.token.is_some() {
+        // A machine without data may have been a member of the cluster of which this one is a copy.
+        if has_data && shared.token.is_none() && note.claim.token.is_some() {
             ensure!(
                 system.is_some(),
                 "the cluster has no system identifier in etcd yet"
@@ -157,7 +160,6 @@ impl<'a> Round<'a> {
             view: ClusterView::read(&snapshot),
             stored,
             note,
-            accepted,
         };
         round.store(shared).await?;
         Ok(round)
@@ -185,6 +187,10 @@ impl<'a> Round<'a> {
         if claim.repository != self.note.claim.repository {
             self.note.place = self.repository.place();
         }
+        // After a promotion, a standby cluster keeps its WAL until it knows whether it takes over.
+        let is_final = self.ctx.cluster().standby_cluster.is_none() && claim.inherits.is_none();
+        self.write(notes::READER, claim.reads.clone().filter(|_| is_final))
+            .await?;
         self.note.claim = claim;
         self.write(BACKUP_TOKEN_FILE, Some(serde_json::to_string(&self.note)?))
             .await
@@ -247,15 +253,15 @@ impl<'a> Round<'a> {
             // Only this member's file has changed, so the leader will not follow.
             _ if is_local && claim.repository.is_some() && !is_claimed => Err(self.elsewhere()),
             (Standing::Owner, _) if is_claimed => self.writes(claim).await,
-            (Standing::Reader, Some(record)) => {
-                // After a promotion, a standby cluster keeps its WAL until it knows whether it takes over.
-                let is_final = !is_standby_cluster && claim.inherits.is_none();
-                self.write(notes::READER, is_final.then_some(record.token))
-                    .await?;
+            // The leader may be claiming the repository at this moment.
+            (Standing::Reader, Some(record)) if is_standby_cluster || claim.reads.is_some() => {
                 Ok(Access::Reads {
                     owner: record.scope,
                 })
             }
+            (Standing::Unclaimed, _) if claim.reads.is_some() => Ok(Access::Reads {
+                owner: UNNAMED.into(),
+            }),
             _ => Ok(Access::Unknown),
         }
     }
@@ -263,20 +269,18 @@ impl<'a> Round<'a> {
     async fn writes(&mut self, claim: Claim) -> Result<Access> {
         self.note.place = self.repository.place();
         self.store(claim).await?;
-        self.write(notes::READER, None).await?;
         Ok(Access::Writes)
     }
 
     async fn reads(&mut self, record: Option<&OwnerRecord>) -> Result<Access> {
+        let (token, owner) =
+            record.map_or(("", UNNAMED), |record| (&*record.token, &*record.scope));
         let mut claim = self.note.claim.clone();
-        claim.inherits = None;
+        (claim.inherits, claim.reads) = (None, Some(token.to_owned()));
         claim
             .repository
             .take_if(|id| record.is_none_or(|record| record.id != *id));
         self.store(claim).await?;
-        let (token, owner) =
-            record.map_or(("", UNNAMED), |record| (&*record.token, &*record.scope));
-        self.write(notes::READER, Some(token.to_owned())).await?;
         Ok(Access::Reads {
             owner: owner.to_owned(),
         })
@@ -285,7 +289,7 @@ impl<'a> Round<'a> {
     async fn lead(&mut self, asked: bool) -> Result<Access> {
         let primary = primary(self.ctx).await?;
         let catalog = self.repository.catalog(self.cancel).await?;
-        let record = self.repository.owner(self.cancel).await?;
+        let (record, directory) = self.repository.record(self.cancel).await?.unzip();
         let writer = record.as_ref().map_or("", |record| &record.token);
         let takes_over = asked || self.note.claim.inherits.as_deref() == Some(writer);
         let standing = self.standing(record.as_ref());
@@ -293,7 +297,8 @@ impl<'a> Round<'a> {
             return Err(self.elsewhere());
         }
         // A copy that was upgraded has another system identifier.
-        let is_known_reader = self.accepted.as_deref() == Some(writer) && !catalog.is_empty();
+        let is_known_reader =
+            self.note.claim.reads.as_deref() == Some(writer) && !catalog.is_empty();
         if standing == Standing::Reader
             && !takes_over
             && (catalog.knows(primary.system) || is_known_reader)
@@ -317,7 +322,11 @@ impl<'a> Round<'a> {
                 .unwrap_or_default()
         );
         if let (Standing::Owner, Some(record)) = (standing, &record) {
-            return self.keep(&primary, &catalog, record.clone()).await;
+            let current = catalog.current().filter(|db| db.system == primary.system);
+            let is_upgraded = current.map(|db| &db.directory) != directory.as_ref();
+            return self
+                .keep(&primary, &catalog, record.clone(), is_upgraded)
+                .await;
         }
         let archive = self
             .repository
@@ -349,6 +358,7 @@ impl<'a> Round<'a> {
         primary: &Primary,
         catalog: &Catalog,
         before: OwnerRecord,
+        is_upgraded: bool,
     ) -> Result<Access> {
         self.prepare_stanza(primary, catalog).await?;
         let mut record = before.clone();
@@ -365,16 +375,10 @@ impl<'a> Round<'a> {
             return self.acquire(primary, catalog, &archive, record).await;
         }
         self.note_timelines(&mut record, primary, &[]).await?;
-        if record != before {
+        if is_upgraded || record != before {
             self.put(&record).await?;
         }
-        self.open_gate(
-            &record,
-            catalog
-                .current()
-                .is_none_or(|db| db.system != primary.system),
-        )
-        .await
+        self.open_gate(&record, is_upgraded).await
     }
 
     /// Makes this cluster the writer.
@@ -388,8 +392,8 @@ impl<'a> Round<'a> {
         let mut claim = self.note.claim.clone();
         record.token = claim.token.get_or_insert_with(random).clone();
         record.scope = self.note.scope.clone();
+        claim.reads = None;
         self.store(claim).await?;
-        self.write(notes::READER, None).await?;
         self.prepare_stanza(primary, catalog).await?;
         // PostgreSQL archives a history file once, and a reader has discarded it.
         let is_archived = |timeline| {
@@ -418,9 +422,8 @@ impl<'a> Round<'a> {
         let claim = Claim {
             token: Some(record.token.clone()),
             repository: Some(record.id.clone()),
-            inherits: None,
+            ..Claim::default()
         };
-        let was_closed = was_closed || self.ctx.archiving.trouble().is_some();
         let access = self.writes(claim).await?;
         if was_closed {
             // After three failures the archiver sleeps for a minute, unless another segment is finished.
@@ -506,35 +509,29 @@ impl<'a> Round<'a> {
         if !blocking(move || Ok(file.try_exists()?)).await? {
             return Ok(false);
         }
-        self.change(&["archive-push", "--no-archive-async", &path])
-            .await?;
+        self.push(&path).await?;
         Ok(true)
+    }
+
+    async fn push(&self, path: &str) -> Result<()> {
+        self.change(&["archive-push", "--no-archive-async", path])
+            .await
     }
 
     async fn change(&self, args: &[&str]) -> Result<()> {
         let mut call = self.repository.request(args).await?;
         call.tool = call.tool.arg(path_option("pg1-path", &self.ctx.data_dir()));
         let done = call.text(self.cancel).await;
-        done.map(drop).map_err(|error| self.unwritable(&error))
-    }
-
-    fn unwritable(&self, error: &anyhow::Error) -> anyhow::Error {
-        anyhow!(
-            "cannot write to the repository {}: {error:#}",
-            self.repository.location
-        )
+        let location = &self.repository.location;
+        done.map(drop)
+            .map_err(|error| anyhow!("cannot write to the repository {location}: {error:#}"))
     }
 
     async fn put(&self, record: &OwnerRecord) -> Result<()> {
-        let path = read::record_path(&self.repository.stanza);
-        let mut call = self
-            .repository
-            .request(&["repo-put", "--raw", &path])
+        self.write(read::RECORD, Some(serde_json::to_string(record)?))
             .await?;
-        call.input = serde_json::to_string(record)?;
-        call.text(self.cancel)
-            .await
-            .map_err(|error| self.unwritable(&error))?;
+        let file = self.repository.home.join(read::RECORD);
+        self.push(&file.to_string_lossy()).await?;
         let found = self.repository.owner(self.cancel).await?;
         ensure!(
             found.as_ref() == Some(record),

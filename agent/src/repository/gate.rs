@@ -76,15 +76,13 @@ fn push(args: &Args) -> Result<()> {
         .context("the agent has not confirmed the repository yet: see `gardenctl backup list`")?;
     let program = run::program(beside, &args.stanza);
     let mut runtime = tokio::runtime::Builder::new_current_thread();
-    let (call, cancel) = (
-        Call::new(program.clone(), &read::GET_RECORD),
-        CancellationToken::new(),
-    );
+    let (call, cancel) = (Call::new(program.clone(), &[]), CancellationToken::new());
     let record =
         runtime
             .enable_all()
             .build()?
-            .block_on(read::record(call, &args.stanza, &cancel))?;
+            .block_on(read::record(&call, &args.stanza, &cancel))?;
+    let record = record.map(|(record, _)| record);
     let owner = record.as_ref().map_or("", |record| &record.token);
     match note.claim.standing(&args.scope, record.as_ref(), false) {
         Standing::Owner if note.claim.repository.is_some() => {

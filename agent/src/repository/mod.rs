@@ -27,6 +27,7 @@ use garden_config::layout::with_suffix;
 use garden_config::{AgentConfig, Backup, Location};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use tokio_util::sync::CancellationToken;
 
 /// Variables override pgBackRest's file. These would lead to another repository than the one that is reported.
 const OVERRIDES: [&str; 4] = [
@@ -101,6 +102,22 @@ impl Repository {
     pub fn restore_command(&self) -> String {
         settings::archive_get(&self.home, &self.stanza)
     }
+}
+
+/// Fails unless pgBackRest can create a stanza for this stopped server, in a new repository below `work`.
+pub(crate) async fn supports(
+    data_dir: &Path,
+    work: &Path,
+    cancel: &CancellationToken,
+) -> Result<()> {
+    let scratch = Backup {
+        repository: Some(Location::Directory(work.join("repository"))),
+        ..Backup::default()
+    };
+    let repository = Repository::at(&scratch, "rehearsal", work)?;
+    let mut call = repository.call(&["stanza-create", "--no-online"]).await?;
+    call.tool = call.tool.arg(copy::path_option("pg1-path", data_dir));
+    call.text(cancel).await.map(drop)
 }
 
 /// `DATA_DIR.garden`.

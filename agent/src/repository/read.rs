@@ -12,27 +12,43 @@ use serde::Deserialize;
 use std::collections::BTreeMap;
 use tokio_util::sync::CancellationToken;
 
-/// The path of the [`OwnerRecord`]. It is not encrypted, and `stanza-delete` removes it.
-pub(super) fn record_path(stanza: &str) -> String {
-    format!("archive/{stanza}/garden.json")
-}
+/// The file with the [`OwnerRecord`]. It lies among the history files, because `archive-push` is pgBackRest's only
+/// public way to store a file, and replaces one that is no segment. So it is encrypted, too.
+pub(super) const RECORD: &str = "garden.json";
 
-/// The arguments before that path in the call that prints the record.
-pub(super) const GET_RECORD: [&str; 3] = ["repo-get", "--raw", "--ignore-missing"];
-
-/// Runs that call.
+/// The record, and the directory below `archive/STANZA` in which it was found. `base` is a call without a command.
 pub(super) async fn record(
-    mut call: Call,
+    base: &Call,
     stanza: &str,
     cancel: &CancellationToken,
-) -> Result<Option<OwnerRecord>> {
-    let path = record_path(stanza);
-    call.tool = call.tool.arg(&path);
-    let found = call.text(cancel).await?;
-    let found = found.map(|text| serde_json::from_str(&text)).transpose();
-    found.with_context(|| {
-        format!("{path} is damaged: remove it, and run `gardenctl backup take-over`")
-    })
+) -> Result<Option<(OwnerRecord, String)>> {
+    let archive = format!("archive/{stanza}");
+    let names = base
+        .with(&["repo-ls", &archive])
+        .text(cancel)
+        .await?
+        .unwrap_or_default();
+    let numbered = |name: &str| {
+        Some((
+            name.split_once('-')?.1.parse::<u32>().ok()?,
+            name.to_owned(),
+        ))
+    };
+    let directories = BTreeMap::from_iter(names.lines().filter_map(numbered));
+    // An upgrade adds a directory, which has no record at first.
+    for directory in directories.into_values().rev() {
+        let path = format!("{archive}/{directory}/{RECORD}");
+        let call = base.with(&["repo-get", "--ignore-missing", &path]);
+        if let Some(text) = call.text(cancel).await? {
+            let damaged =
+                || format!("{path} is damaged: remove it, and run `gardenctl backup take-over`");
+            return Ok(Some((
+                serde_json::from_str(&text).with_context(damaged)?,
+                directory,
+            )));
+        }
+    }
+    Ok(None)
 }
 
 #[derive(Deserialize)]
@@ -73,7 +89,14 @@ impl Repository {
     /// # Errors
     /// When the repository cannot be read.
     pub async fn owner(&self, cancel: &CancellationToken) -> Result<Option<OwnerRecord>> {
-        let read = async { record(self.request(&GET_RECORD).await?, &self.stanza, cancel).await };
+        Ok(self.record(cancel).await?.map(|(record, _)| record))
+    }
+
+    pub(super) async fn record(
+        &self,
+        cancel: &CancellationToken,
+    ) -> Result<Option<(OwnerRecord, String)>> {
+        let read = async { record(&self.request(&[]).await?, &self.stanza, cancel).await };
         read.await.map_err(|error| self.unreadable(error))
     }
 

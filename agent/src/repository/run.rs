@@ -10,7 +10,7 @@ use std::io;
 use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::Child;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -31,9 +31,9 @@ const ERROR_BYTES: u64 = 64 << 10;
 pub(super) type Sink<'a> = &'a mut (dyn FnMut(&str) + Send);
 
 /// One call of pgBackRest.
+#[derive(Clone)]
 pub(super) struct Call {
     pub tool: Tool,
-    pub input: String,
     /// The byte that ends a piece of the output.
     pub separator: u8,
     /// How long the program may neither print nor copy.
@@ -95,11 +95,17 @@ impl Call {
         tool.args.extend(args.iter().map(OsString::from));
         Self {
             tool: tool.arg("--log-level-stderr=error").dies_with_us(),
-            input: String::new(),
             separator: b'\n',
             stall_limit: REQUEST_LIMIT,
             secrets: Vec::new(),
         }
+    }
+
+    /// This call with further arguments.
+    pub fn with(&self, args: &[&str]) -> Self {
+        let mut call = self.clone();
+        call.tool.args.extend(args.iter().map(OsString::from));
+        call
     }
 
     /// The whole output; `None` if `--ignore-missing` has applied.
@@ -112,7 +118,6 @@ impl Call {
     /// Returns `false` if `--ignore-missing` has applied.
     pub async fn run(&self, sink: Sink<'_>, cancel: &CancellationToken) -> Result<bool> {
         let mut command = self.tool.command();
-        command.stdin(Stdio::piped());
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut group = Group(command.spawn().map_err(|error| not_started(&error))?);
         let ended = cancel.run_until_cancelled(self.attend(&mut group.0, sink));
@@ -128,16 +133,12 @@ impl Call {
 
     async fn attend(&self, child: &mut Child, sink: Sink<'_>) -> Result<(ExitStatus, String)> {
         let pid = child.id().and_then(|id| i32::try_from(id).ok());
-        let pipes = (child.stdin.take(), child.stdout.take(), child.stderr.take());
-        let (Some(pid), (Some(mut stdin), Some(stdout), Some(stderr))) = (pid, pipes) else {
+        let pipes = (child.stdout.take(), child.stderr.take());
+        let (Some(pid), (Some(stdout), Some(stderr))) = (pid, pipes) else {
             bail!("pgBackRest has no pipes");
         };
         let (mut stdout, mut piece) = (BufReader::new(stdout), Vec::new());
-        let input = self.input.as_bytes();
         let ending = async move {
-            // A program that does not read its input reports why.
-            let _ = stdin.write_all(input).await;
-            drop(stdin);
             let (mut stderr, mut said) = (stderr.take(ERROR_BYTES), Vec::new());
             stderr.read_to_end(&mut said).await?;
             tokio::io::copy(&mut stderr.into_inner(), &mut tokio::io::sink()).await?;

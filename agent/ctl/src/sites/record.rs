@@ -7,6 +7,7 @@ use crate::access::cluster::Cluster;
 use crate::access::contacts::Contacts;
 use crate::access::poolers::Poolers;
 use crate::error::{CtlResult, says};
+use garden_report::backup::ownership::Claim;
 use proto::config::ClusterConfig;
 use proto::core::judge::defaults;
 use proto::dcs::{Compare, Key, Op, Txn};
@@ -98,6 +99,26 @@ pub async fn write_under(
     leader: Option<&MemberName>,
     changes: &[(&str, Value)],
 ) -> CtlResult<()> {
+    commit(cluster, leader, changes, None).await
+}
+
+/// Makes `target` an independent cluster, which takes over the backup repository if `source` has written to it.
+pub async fn promote(source: &Cluster, target: &Cluster) -> CtlResult<()> {
+    let [ours, theirs] = [source, target].map(|site| {
+        let entry = site.snapshot.entries.get(&Key::BackupToken.to_string());
+        entry.map(|entry| entry.value.as_str())
+    });
+    let claim = ours.and_then(|ours| Claim::handed_over(ours, theirs));
+    let also = claim.map(|claim| Op::put(Key::BackupToken, claim));
+    commit(target, None, &[(STANDBY, Value::Null)], also).await
+}
+
+async fn commit(
+    cluster: &Cluster,
+    leader: Option<&MemberName>,
+    changes: &[(&str, Value)],
+    also: Option<Op>,
+) -> CtlResult<()> {
     let config = &cluster.view.config;
     if let Some((before, modified)) = config.document().zip(config.modified()) {
         let mut document = before.clone();
@@ -107,6 +128,7 @@ pub async fn write_under(
         crate::keys::edit::within_limits(garden_config::limits::refusal(before, &document))?;
         let put = Op::put(Key::Config, Value::Object(document).to_string());
         let mut txn = Txn::when(vec![Compare::Unchanged(Key::Config, modified)], vec![put]);
+        txn.then.extend(also);
         txn.when
             .extend(leader.map(|name| Compare::Value(Key::Leader, name.to_string())));
         if cluster.commit(&txn).await? {

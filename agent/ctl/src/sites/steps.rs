@@ -138,7 +138,7 @@ pub async fn promote(source: Site<'_>, target: Site<'_>, record: &Record) -> Ctl
     {
         return Ok(());
     }
-    record::write(target.cluster, &[(STANDBY, Value::Null)]).await
+    record::promote(source.cluster, target.cluster).await
 }
 
 /// Lets the clients continue on the target's primary.

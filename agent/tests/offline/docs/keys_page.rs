@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 /// The sections that have a table of their own, and the name of that table. The first match counts.
-const SECTIONS: [(&str, &str); 6] = [
+const SECTIONS: [(&str, &str); 8] = [
     ("postgresql.authentication.superuser.", "login"),
     ("postgresql.authentication.replication.", "login"),
     ("postgresql.authentication.rewind.", "login"),
     ("garden.pooler_authentication.", "login"),
+    ("bootstrap.dcs.garden.backup.", "backup"),
+    ("garden.backup.", "backup"),
     ("bootstrap.dcs.garden.", "garden-dynamic"),
     ("garden.", "garden-local"),
 ];

@@ -2,4 +2,5 @@
 
 mod copies;
 mod recovery;
+mod repository;
 mod stalled_archive;

@@ -47,6 +47,8 @@ pub struct Claim {
     pub token: Option<String>,
     /// The [`OwnerRecord::id`] of the repository to which it has written last.
     pub repository: Option<String>,
+    /// The token of the writer, if the leader has found that to be another cluster; empty for a writer without one.
+    pub reads: Option<String>,
     /// The token of the site from which `gardenctl switchover-site` has moved the primary to this cluster.
     pub inherits: Option<String>,
 }
@@ -74,6 +76,16 @@ pub enum Standing {
 }
 
 impl Claim {
+    /// The new value of a standby cluster's key, when the site with the key `source` hands its primary over. `None`
+    /// unless that site is a writer.
+    pub fn handed_over(source: &str, target: Option<&str>) -> Option<String> {
+        let source: Self = serde_json::from_str(source).ok()?;
+        let token = source.token.filter(|_| source.reads.is_none())?;
+        let mut target: Self = serde_json::from_str(target.unwrap_or("{}")).ok()?;
+        target.inherits = Some(token);
+        serde_json::to_string(&target).ok()
+    }
+
     /// `has_moved`: the operator has changed the place of the repository, so another one is expected there.
     pub fn standing(&self, scope: &str, record: Option<&OwnerRecord>, has_moved: bool) -> Standing {
         let expected = self.repository.as_ref().filter(|_| !has_moved);
@@ -240,7 +252,7 @@ mod tests {
         let claim = Claim {
             token: Some("ours".into()),
             repository: Some("one".into()),
-            inherits: None,
+            ..Claim::default()
         };
         for (found, moved, expected) in [
             (Some(("one", "ours", "a")), false, Standing::Owner),

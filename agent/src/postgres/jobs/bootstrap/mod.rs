@@ -22,6 +22,7 @@ use crate::postgres::shared::tool::Tool;
 use crate::postgres::shared::{JobCx, JobError, ProcessSet};
 use aside::set_aside;
 use garden_client::disk;
+use garden_config::layout;
 use garden_config::secret::Secret;
 use garden_config::{AgentConfig, BootstrapConfig, CustomMethod};
 use proto::core::seen::{DataDir, JobEnd, LeftoverKind, Upstream};
@@ -69,6 +70,13 @@ pub(crate) async fn run(job: &JobCx) -> Result<JobEnd, JobError> {
             )));
         }
     }
+    // A cluster from a backup is a copy, even on a machine that was a member of the original.
+    let token = layout::beside(&config.postgresql.data_dir, layout::BACKUP_TOKEN_FILE);
+    job.blocking(move || match token.exists() {
+        true => pgdata::remove_durably(&token),
+        false => Ok(()),
+    })
+    .await?;
     match create(job, &config, bootstrap).await {
         Ok(()) => Ok(JobEnd::Done),
         Err(err) => {
