@@ -1,6 +1,7 @@
 //! The backups that the agents make, the recovery from them, and copies. These tests need pgBackRest.
 
 mod copies;
+mod failing_s3;
 mod recovery;
 mod repository;
 mod stalled_archive;
