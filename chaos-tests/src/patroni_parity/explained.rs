@@ -109,6 +109,15 @@ const RULES: &[Rule] = &[
     },
     Rule {
         member: "tool",
+        request: "query -c SELECT --format json",
+        field: "exit code",
+        theirs: "Some(0)",
+        ours: "Some(1)",
+        why: "a query that cannot log in is a failure",
+        ..ANY
+    },
+    Rule {
+        member: "tool",
         request: "version garden*",
         ours: "*(garden-agent *",
         why: "each member is followed by the name of its agent",
