@@ -98,6 +98,7 @@ RUN if [ -e deploy/prebuilt/garden-agent ]; then \
 # ---- the agent alone -----------------------------------------------------------------------------------
 # To use another PostgreSQL image, copy the programs into it:
 #   FROM postgres:17
+#   RUN apt-get update && apt-get install -y pgbackrest
 #   COPY --from=gardenos/agent:1 /usr/local/bin/garden-agent /usr/local/bin/gardenctl /usr/local/bin/
 #   USER postgres
 #   ENTRYPOINT ["garden-agent", "/etc/gardenos/agent"]

@@ -4,6 +4,7 @@ Version: %{the_version}
 Release: 1
 Summary: High availability for PostgreSQL
 License: Apache-2.0
+Recommends: pgbackrest
 Suggests: postgresql-server
 Suggests: etcd
 Suggests: haproxy

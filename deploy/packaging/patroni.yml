@@ -27,6 +27,9 @@ restapi:
 
 bootstrap:                          # read once, when the cluster is created; later: gardenctl edit-config
   dcs:
+    # garden:
+    #   backup:
+    #     repository: /mnt/backups  # a directory that all servers share, or s3://bucket/path
     postgresql:
       parameters:
         max_connections: 200

@@ -9,7 +9,7 @@ RUN apt-get update; \
     apt-get install -y --no-install-recommends ca-certificates curl dbus openssh-server procps python3 python3-apt systemd \
         systemd-sysv; \
     apt-get install -y --no-install-recommends --download-only postgresql etcd-server etcd-client haproxy patroni \
-        python3-etcd
+        pgbackrest python3-etcd
 # These would change settings of the kernel, which belongs to the machine that runs the test.
 RUN systemctl mask systemd-sysctl.service systemd-binfmt.service systemd-modules-load.service
 STOPSIGNAL SIGRTMIN+3

@@ -1,4 +1,4 @@
-# Installs PostgreSQL, etcd and HAProxy. Servers that are already installed are not restarted.
+# Installs PostgreSQL, pgBackRest, etcd and HAProxy. Servers that are already installed are not restarted.
 
 - name: Make the directory of postgresql-common
   ansible.builtin.file:
@@ -16,7 +16,7 @@
 - name: Install Debian's packages, without starting anything
   ansible.builtin.apt:
     name: >-
-      {{ ['postgresql-' ~ patroni_postgresql_version]
+      {{ ['postgresql-' ~ patroni_postgresql_version, 'pgbackrest']
          + (['etcd-server', 'etcd-client'] if garden_agent_installs_etcd | bool else [])
          + (['haproxy'] if patroni_install_haproxy | bool else []) }}
     install_recommends: false
