@@ -83,6 +83,13 @@ impl Builder {
         })
     }
 
+    /// For tests that expect no warning from `doctor` or the status page, in a cluster that makes no backups. Call it
+    /// after everything that replaces [`Settings::dynamic`].
+    pub fn without_backups(self) -> Self {
+        let unchecked = serde_json::json!({"garden": {"backup": {"check": false}}});
+        self.configure(|settings| crate::template::overlay(&mut settings.dynamic, &unchecked))
+    }
+
     /// Number of members.
     pub fn members(mut self, members: u16) -> Self {
         self.members = members;

@@ -11,6 +11,7 @@
 //! | `args`, `access`, `output` | the command line; etcd, the agents and the poolers; the terminal |
 //! | `reports`, `doctor`, `query` | diagnosis, and SQL |
 //! | `actions`, `keys` | single changes, through an agent or in etcd |
+//! | `backup` | requests for backups and trial restores, which the agents carry out |
 //! | `roll`, `sites`, `procedure` | jobs with a plan: `roll`, `switchover-site`, `upgrade` and `restore` |
 //!
 //! Commands that show the state of the cluster work while either the agents or etcd are down. When an agent refuses a
@@ -22,6 +23,7 @@ mod actions;
 #[cfg(test)]
 mod agreement;
 mod args;
+mod backup;
 mod copy;
 mod doctor;
 mod error;
@@ -183,6 +185,7 @@ async fn run(cli: Cli) -> CtlResult<()> {
         Command::Restart(args) => member_actions::restart(session, args).await,
         Command::Roll(args) => roll::roll(session, args).await,
         Command::Upgrade(args) => procedure::upgrade(session, args).await,
+        Command::Backup(args) => backup::backup(session, args).await,
         Command::Restore(args) if args.copy.copy => copy::copy(session, args).await,
         Command::Restore(args) => procedure::restore(session, args).await,
         Command::AdoptUpgrade(args) => adopt_upgrade::adopt_upgrade(session, args).await,

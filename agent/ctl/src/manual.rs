@@ -46,15 +46,21 @@ pub fn markdown(command: Command) -> String {
         .disable_help_flag(true)
         .disable_help_subcommand(true);
     command.build();
-    let mut text = table(&command, true);
+    table(&command, true) + &sections(&command, command.get_name())
+}
+
+/// A section for each subcommand of the command with this full name.
+fn sections(command: &Command, parent: &str) -> String {
+    let mut text = String::new();
     for sub in command.get_subcommands().filter(|sub| !sub.is_hide_set()) {
         let about = sub.get_about().map(ToString::to_string).unwrap_or_default();
-        let name = format!("{} {}", command.get_name(), sub.get_name());
+        let name = format!("{parent} {}", sub.get_name());
         text.push_str(&format!(
             "\n### {name}\n\n{about}.\n\n{}{}",
             table(sub, false),
             examples(sub)
         ));
+        text.push_str(&sections(sub, &name));
     }
     text
 }

@@ -397,7 +397,9 @@ async fn build(options: &Options, network: Option<&Network>) -> Result<Cluster> 
             settings.local = json!({
                 "postgresql": { "pg_hba": hba(subnet), "callbacks": callbacks },
             });
-        });
+        })
+        // A page that always warns could never be wrongly green.
+        .without_backups();
     let cluster = builder.prepare()?;
     if options.busy {
         busy::configure(&cluster)?;

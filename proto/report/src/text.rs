@@ -3,7 +3,14 @@
 //! Any role can name a table, so every part of a message may be hostile. A whole line is therefore escaped just before
 //! it is printed or logged, and colours and line breaks are added afterwards.
 
+use proto::time::WallTime;
 use std::fmt::Write;
+
+/// A time for a message, such as `2026-11-25 04:05:06 UTC`. The reader and the member may be in different time zones.
+pub fn utc(time: WallTime) -> String {
+    let stamp = jiff::Timestamp::from_millisecond(time.0).unwrap_or_default();
+    stamp.strftime("%Y-%m-%d %H:%M:%S UTC").to_string()
+}
 
 /// The text on one line, with control characters written as `\n`, `\r`, `\t`, `\x1b` or `\u2028`.
 ///

@@ -116,6 +116,7 @@ impl Cluster {
             reports: self.words.clone(),
             profiles: self.profiles.clone(),
             receipts: Vec::new(),
+            backups: BTreeMap::new(),
             etcd_needs_leader: self.etcd_needs_leader,
             now: WallTime(jiff::Timestamp::now().as_millisecond()),
         }

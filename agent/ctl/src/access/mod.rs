@@ -1,5 +1,6 @@
 //! What the commands work with: the configuration, etcd, the agents and the poolers.
 
+pub mod backups;
 pub mod cluster;
 pub mod contacts;
 pub mod expired_keys;

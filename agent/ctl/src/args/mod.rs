@@ -1,10 +1,12 @@
 //! The command line: the commands of `patronictl`, and additional ones.
 
+mod backup;
 mod commands;
 mod maintenance;
 mod procedures;
 mod sites;
 
+pub use backup::*;
 pub use commands::*;
 pub use maintenance::*;
 pub use procedures::*;
@@ -84,6 +86,11 @@ pub enum Command {
     /// Upgrade PostgreSQL to a new major version, with a way back
     #[command(after_help = "Example:\n  gardenctl upgrade --to 18 --check")]
     Upgrade(Upgrade),
+    /// Make, list and prove the backups in garden.backup.repository
+    #[command(
+        after_help = "Examples:\n  gardenctl backup now --full\n  gardenctl backup list\n  gardenctl backup verify"
+    )]
+    Backup(Backup),
     /// Restore the whole cluster to a point in time, with a way back
     #[command(after_help = "Example:\n  gardenctl restore --to '2026-11-25 04:05:06+01'")]
     Restore(Restore),

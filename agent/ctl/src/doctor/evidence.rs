@@ -1,6 +1,7 @@
 //! `OK` needs evidence. Checks get the members' data from here, together with a record of those that sent none.
 
 use super::{Agent, Documents, Patient};
+use garden_report::backup::findings::Reply;
 use garden_report::rest::MemberReport;
 use garden_report::rest::live::SILENT;
 use garden_report::rest::member::Slot;
@@ -139,6 +140,21 @@ impl Patient<'_> {
             None => NO_TEST,
         };
         self.received(why, |name, _| self.cluster.profiles.get(name))
+    }
+
+    /// For the check of the backups, which needs `GET /backup` of the leader and of every member that could follow it.
+    pub fn backup_states(&self) -> Evidence {
+        let mut evidence = self.statuses().evidence;
+        for name in self.backups.keys().chain(self.cluster.leader()) {
+            let why = match self.backups.get(name) {
+                Some(Reply::State(_)) => continue,
+                Some(Reply::Patroni) => PATRONI,
+                Some(Reply::Older) => OLDER,
+                Some(Reply::Unanswered(_)) | None => NO_RESPONSE,
+            };
+            evidence.gaps.entry(name.clone()).or_insert(why);
+        }
+        evidence
     }
 
     /// For a check that needs every agent to have tried the REST API of the others.

@@ -6,6 +6,7 @@
 //! ```
 
 mod agents;
+mod backups;
 mod certificates;
 mod checks;
 mod commits;
@@ -38,6 +39,7 @@ use crate::output::table::{Column, Empty, Sheet};
 use crate::output::terminal::{Screen, Tone};
 use crate::{say, sayn};
 use certificates::Certificate;
+use garden_report::backup::findings::Replies;
 use garden_report::overview::Facts;
 use garden_report::overview::NoReport;
 use garden_report::overview::receipt::{self, Receipt};
@@ -154,6 +156,8 @@ pub struct Patient<'c> {
     pub certificates: Vec<Certificate>,
     /// What the changes of leader have lost; empty if no member has discarded a commit.
     pub receipts: Vec<Receipt>,
+    /// What each member reports about the backups.
+    pub backups: Replies,
 }
 
 impl Patient<'_> {
@@ -178,6 +182,7 @@ impl Patient<'_> {
         for (name, report) in self.reports().members {
             facts.reports.insert(name.clone(), Ok(report.clone()));
         }
+        facts.backups.clone_from(&self.backups);
         facts
     }
 
@@ -294,11 +299,12 @@ async fn examine(session: &Session, cluster: &mut Cluster) -> CtlResult<Vec<Find
         let open = exposure::open_addresses(config, cluster, &store.servers).await;
         (store, open)
     };
-    let ((agents, served), of_etcd, (store, open_etcd), record_renewed) = tokio::join!(
+    let ((agents, served), of_etcd, (store, open_etcd), record_renewed, backups) = tokio::join!(
         ask_agents(session, cluster),
         certificates::of_etcd(config),
         etcd,
-        watch_record(cluster)
+        watch_record(cluster),
+        session.backups(cluster)
     );
     let mut certificates = certificates::of_files(config);
     certificates.extend(of_etcd);
@@ -313,6 +319,7 @@ async fn examine(session: &Session, cluster: &mut Cluster) -> CtlResult<Vec<Find
         notes: session.notes().to_vec(),
         receipts: Vec::new(),
         certificates,
+        backups,
     };
     patient.receipts = receipts(session, &patient).await;
     Ok(checks::all(&patient))

@@ -23,6 +23,8 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
             Topic::RestAccess => ("access to the REST API", patient.exposure()),
             Topic::Trust => ("access to PostgreSQL", patient.exposure()),
             Topic::Unchecked => (CHECK, Concern::Unchecked),
+            // `replication::timeline_in_archive` reports it.
+            Topic::Archive => continue,
             // The check of the local configuration has shown it.
             Topic::Setting
                 if patient.notes.iter().any(|note| note == text) && members.len() == 1 =>

@@ -85,7 +85,7 @@ pub async fn edit(session: &Session, args: EditConfig) -> CtlResult<()> {
     }
     say!("Configuration changed");
     crate::keys::overridden::report(session, &cluster, &before, &after).await;
-    Ok(())
+    crate::backup::after_edit(session, &cluster, &before, &after).await
 }
 
 /// Fails if a change would exceed a limit of the dynamic configuration.

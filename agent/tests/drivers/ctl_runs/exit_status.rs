@@ -12,7 +12,7 @@ async fn usual() -> Stage {
 
 /// Runs the command line, which must print `text` and exit with `code`.
 #[track_caller]
-fn ends(stage: &Stage, line: &str, input: &str, code: i32, text: &str) -> Outcome {
+pub(super) fn ends(stage: &Stage, line: &str, input: &str, code: i32, text: &str) -> Outcome {
     let outcome = stage.gardenctl(&Vec::from_iter(line.split(' ')), input);
     let says = outcome.stdout.contains(text) || outcome.stderr.contains(text);
     assert!(says && outcome.code == Some(code), "{line}: {outcome:?}");
@@ -164,6 +164,7 @@ async fn doctor_gives_no_all_clear_while_a_check_is_refused_or_not_answered() {
         ),
         ("GET /garden/profile", json!({"profile": profile})),
         ("GET /garden/restart", json!({"applied": true})),
+        ("GET /backup", json!({"leads": false})),
     ];
     let answer = |request, status, body: &str| stage.agents.answer("gd-b", request, status, body);
     answer("GET /garden", 200, &report.to_string());
@@ -172,7 +173,7 @@ async fn doctor_gives_no_all_clear_while_a_check_is_refused_or_not_answered() {
     }
     // The other two members run Patroni, which cannot have these checks.
     ends(&stage, "doctor", "", 0, "No problems found");
-    for ((request, body), status) in responses.iter().zip([401, 0, 503]) {
+    for ((request, body), status) in responses.iter().zip([401, 0, 503, 500]) {
         answer(request, status, "no");
         let outcome = ends(&stage, "doctor", "", 1, "refused or not answered");
         let said = &outcome.stdout;

@@ -1,5 +1,6 @@
 //! Runs of `gardenctl`, with a real etcd.
 
+mod backup;
 mod commands;
 mod dsn;
 mod exit_status;

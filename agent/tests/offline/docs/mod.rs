@@ -59,12 +59,26 @@ fn rules_are_those_of_the_code() {
     );
 }
 
-#[test]
-fn metrics_are_those_of_the_code() {
+/// The metrics of a leader that has a value for every series.
+fn all_series() -> String {
     let mut published = leader(&FakeEtcd::default());
     published.rule = String::from("leading");
     published.cause = Some(proto::core::reason::Cause::DiskFull);
     let page = garden_report::metrics::page(&published, true, 0, clock::now());
+    let (from, to) = (clock::wall(), clock::wall());
+    let state = garden_report::backup::State {
+        leads: true,
+        restorable: Some(garden_report::backup::Restorable { from, to }),
+        last_proved: Some(to),
+        disk_full_in: Some(1),
+        ..Default::default()
+    };
+    page + &garden_report::metrics::backups(&published, &state, to)
+}
+
+#[test]
+fn metrics_are_those_of_the_code() {
+    let page = all_series();
     let mut helps = BTreeMap::new();
     let mut table = String::from("| series | type | |\n|---|---|---|\n");
     for line in page.lines() {
@@ -218,10 +232,7 @@ fn rules_that_are_explained_exist() {
 /// Series that dashboards and alerts use must exist.
 #[test]
 fn dashboards_and_alerts_use_series_that_exist() {
-    let mut published = leader(&FakeEtcd::default());
-    published.rule = String::from("leading");
-    published.cause = Some(proto::core::reason::Cause::DiskFull);
-    let page = garden_report::metrics::page(&published, true, 0, clock::now());
+    let page = all_series();
     let known: BTreeSet<&str> = page
         .lines()
         .filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next())
@@ -232,7 +243,9 @@ fn dashboards_and_alerts_use_series_that_exist() {
         let text = read(&file);
         let word = |c: char| !(c.is_ascii_alphanumeric() || c == '_');
         for name in text.split(word) {
-            let series = name.starts_with("patroni_") || name.starts_with("garden_agent_");
+            let series = ["patroni_", "garden_agent_", "garden_backup_"]
+                .iter()
+                .any(|prefix| name.starts_with(prefix));
             if series && !known.contains(name) {
                 wrong.push(format!("{}: {name}", file.display()));
             }

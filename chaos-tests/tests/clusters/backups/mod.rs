@@ -3,5 +3,6 @@
 mod copies;
 mod failing_s3;
 mod recovery;
+mod reports;
 mod repository;
 mod stalled_archive;

@@ -16,7 +16,11 @@ const PHONE: u32 = 360;
 #[test]
 fn the_page_follows_a_failover() {
     cluster_test("status_page_failover", async {
-        let cluster = Builder::from_environment()?.quick().start().await?;
+        let cluster = Builder::from_environment()?
+            .quick()
+            .without_backups()
+            .start()
+            .await?;
         let before = cluster.settle(BOOTSTRAP_LIMIT).await?;
         let leader = cluster.member(before.leader)?;
         let successor = *before.synchronous.first().context("a synchronous one")?;
@@ -63,7 +67,11 @@ fn the_page_follows_a_failover() {
 #[test]
 fn the_page_works_without_etcd_and_without_script() {
     cluster_test("status_page_no_etcd", async {
-        let cluster = Builder::from_environment()?.quick().start().await?;
+        let cluster = Builder::from_environment()?
+            .quick()
+            .without_backups()
+            .start()
+            .await?;
         let settled = cluster.settle(BOOTSTRAP_LIMIT).await?;
         let browser = Browser::start(&cluster).await?;
         let port = cluster.member(settled.replicas[0])?.rest_port;

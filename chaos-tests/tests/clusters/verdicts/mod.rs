@@ -33,6 +33,7 @@ pub fn prepared(members: u16, parameters: Value) -> Result<Cluster> {
             settings.dynamic =
                 json!({"garden": {"patience": "10s"}, "postgresql": {"parameters": parameters}});
         })
+        .without_backups()
         .prepare()
 }
 
@@ -86,7 +87,7 @@ pub async fn prints(cluster: &Cluster, words: &[&str], text: &str) -> Result<Str
 }
 
 /// Waits until the status page has `text`, and is not green.
-async fn page_warns(member: &Member, text: &str) -> Result<()> {
+pub async fn page_warns(member: &Member, text: &str) -> Result<()> {
     wait::until(text, SETTLE_LIMIT, || async {
         let page = member
             .ask("GET", "/garden/ui", None)

@@ -4,6 +4,7 @@ pub mod catalog;
 pub mod choice;
 pub mod coverage;
 pub mod due;
+pub mod findings;
 pub mod listing;
 pub mod ownership;
 pub mod record;

@@ -2,6 +2,9 @@
 //! names, types and labels, then our own under `garden_agent_`.
 
 mod alerting;
+mod backups;
+
+pub use backups::backups;
 
 use crate::rest::Published;
 use crate::rest::stamp::Stamp;
@@ -40,6 +43,15 @@ struct Page {
 }
 
 impl Page {
+    fn new(published: &Published) -> Self {
+        let settings = &published.settings;
+        let (scope, name) = (escape(&settings.scope), escape(settings.me.as_str()));
+        Self {
+            text: String::with_capacity(8192),
+            labels: format!("{{scope=\"{scope}\",name=\"{name}\"}}"),
+        }
+    }
+
     fn head(&mut self, kind: &str, name: &str, help: &str, comment: &str) {
         self.text.push_str(&format!(
             "# HELP {name} {help}\n{comment}# TYPE {name} {kind}\n"
@@ -58,10 +70,23 @@ impl Page {
 
     /// A gauge of 1 with one more label, which names the state.
     fn state(&mut self, name: &str, help: &str, (label, value): (&str, &str)) {
+        self.states(name, help, label, [value]);
+    }
+
+    /// As [`Self::state`], for any number of states that hold at once.
+    fn states<'v>(
+        &mut self,
+        name: &str,
+        help: &str,
+        label: &str,
+        values: impl IntoIterator<Item = &'v str>,
+    ) {
         self.head("gauge", name, help, "");
-        let (labels, value) = (self.labels.trim_end_matches('}'), escape(value));
-        self.text
-            .push_str(&format!("{name}{labels},{label}=\"{value}\"}} 1\n"));
+        let labels = self.labels.trim_end_matches('}');
+        for value in values.into_iter().map(escape) {
+            self.text
+                .push_str(&format!("{name}{labels},{label}=\"{value}\"}} 1\n"));
+        }
     }
 
     fn counter(&mut self, name: &str, help: &str, value: impl Display) {
@@ -80,13 +105,7 @@ pub fn page(
     lost_commits: u64,
     now: MonoTime,
 ) -> String {
-    let settings = &published.settings;
-    let (scope, name) = (escape(&settings.scope), escape(settings.me.as_str()));
-    let labels = format!("{{scope=\"{scope}\",name=\"{name}\"}}");
-    let mut page = Page {
-        text: String::with_capacity(8192),
-        labels,
-    };
+    let mut page = Page::new(published);
     server_part(&mut page, published);
     wal_part(&mut page, published);
     cluster_part(&mut page, published, failsafe_member);

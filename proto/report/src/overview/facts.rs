@@ -1,6 +1,7 @@
 //! The input of an overview: the keys in etcd, and what the members report.
 
 use super::receipt::Receipt;
+use crate::backup::findings::{self, Finding, Replies};
 use crate::rest::MemberReport;
 use crate::rest::live::{Heard, SILENT};
 use crate::rest::profile::Profile;
@@ -62,6 +63,8 @@ pub struct Facts {
     pub profiles: BTreeMap<MemberName, Profile>,
     /// What each change of leader has lost, if that was requested.
     pub receipts: Vec<Receipt>,
+    /// What the members report about the backups, if that was requested.
+    pub backups: Replies,
     /// etcd would lose its majority together with the leader's machine.
     pub etcd_needs_leader: bool,
     /// When the facts were collected.
@@ -72,6 +75,12 @@ impl Facts {
     /// The member that holds the lock.
     pub fn leader(&self) -> Option<&MemberName> {
         self.view.leader_name()
+    }
+
+    /// What needs an operator, as far as [`Self::backups`] shows it.
+    pub fn backup_findings(&self) -> Vec<Finding> {
+        let is_standby_cluster = self.config.standby_cluster.is_some();
+        findings::of_cluster(&self.backups, self.leader(), is_standby_cluster, self.now)
     }
 
     /// The leader's member key, if it exists.

@@ -91,6 +91,8 @@ pub(super) fn all(facts: &Facts, changes: bool) -> Vec<Problem> {
             .map(|one| Problem::new(&one.text, None)),
     );
     all.extend(defects(facts));
+    let backups = facts.backup_findings().into_iter();
+    all.extend(backups.map(|one| Problem::new(&one.fact, Some(&one.action))));
     if facts.etcd == EtcdState::Unavailable {
         let fact = match facts.others_may_reach_etcd() {
             true => "the member that serves this page cannot reach etcd",

@@ -30,6 +30,8 @@ pub enum Topic {
     Trust,
     /// A setting that has no effect, or defeats a guarantee.
     Setting,
+    /// The WAL archive cannot be read, or has a timeline of another server.
+    Archive,
     /// A check that could not be made.
     Unchecked,
     /// A topic that only a newer agent version knows.

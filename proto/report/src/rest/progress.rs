@@ -73,7 +73,8 @@ pub fn size(bytes: u64) -> String {
     }
 }
 
-fn time(seconds: u64) -> String {
+/// A duration for a message, in seconds, minutes, or hours and minutes.
+pub fn time(seconds: u64) -> String {
     let minutes = seconds.saturating_add(30) / 60;
     match (seconds, minutes) {
         (..90, _) => format!("{seconds} s"),

@@ -36,6 +36,7 @@ const CHECKS: &[Check] = &[
     replication::slots,
     replication::archive,
     replication::timeline_in_archive,
+    super::backups::check,
     logins::check,
     preflight::check,
     exposure::etcd,

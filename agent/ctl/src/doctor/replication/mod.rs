@@ -9,6 +9,7 @@ mod asynchronous;
 use super::Patient;
 use super::notes::{Concern, Notes};
 use garden_report::overview::problems;
+use garden_report::rest::preflight::Topic;
 use proto::config::SyncMode;
 use proto::core::judge::defaults;
 use proto::ids::MemberName;
@@ -205,17 +206,29 @@ pub fn timeline_in_archive(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "WAL archive";
     let mut reports = patient.reports().members.into_iter();
     let bound = reports.find_map(|(member, report)| Some((member, report.target_timeline?)));
-    match bound {
-        Some((member, timeline)) => notes.warn(
+    if let Some((member, timeline)) = bound {
+        notes.warn(
             CHECK,
             format!(
                 "{member} follows timeline {timeline} instead of the latest, because the archive has a newer timeline that no leader created: \
                  a server was promoted manually. A restore to the latest timeline follows that server, until \
                  `gardenctl switchover` begins a new timeline"
             ),
-        ),
-        None => notes.pass(CHECK, patient.slots().evidence, "no standby reports an archived timeline that no leader created"),
+        );
     }
+    let trials = patient.trials();
+    for (name, documents) in trials.members {
+        let problems = documents.problems.iter().flatten();
+        for problem in problems.filter(|problem| problem.topic == Topic::Archive) {
+            notes.warn(CHECK, format!("{name}: {}", problem.text));
+        }
+    }
+    let evidence = trials.evidence.and(patient.slots().evidence);
+    notes.else_pass(
+        CHECK,
+        evidence,
+        "no member has found an archived timeline that no leader created",
+    );
 }
 
 /// Reports failures of WAL archiving, because unarchived WAL accumulates until the disk is full.
@@ -251,6 +264,8 @@ pub fn archive(patient: &Patient<'_>, notes: &mut Notes) {
             );
             notes.fail(CHECK, text);
         }
+        // The check of the backups reports that, unless the owner has switched it off.
+        (Some(_), None) if super::backups::of_leader(patient).is_some_and(|state| state.check) => {}
         (Some(_), None) => notes.else_pass(CHECK, evidence, "WAL archiving is off on all members"),
         (None, _) => notes.else_pass(
             CHECK,

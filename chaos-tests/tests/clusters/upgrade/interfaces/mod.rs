@@ -88,7 +88,8 @@ async fn with_history(builder: Builder) -> Result<Cluster> {
     let patient = json!({"garden": {"patience": "30s"}});
     let builder = builder
         .quick()
-        .configure(|settings| settings.dynamic = patient);
+        .configure(|settings| settings.dynamic = patient)
+        .without_backups();
     let cluster = builder.members(2).etcds(1).prepare()?;
     super::absent::start_in_order(&cluster).await?;
     let words = ["switchover", SCOPE, "--candidate", "node2", "--force"];

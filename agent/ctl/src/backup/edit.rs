@@ -1,0 +1,96 @@
+//! After `edit-config` has set a repository: whether the members can use it, and what comes next.
+
+use crate::access::cluster::Cluster;
+use crate::access::session::Session;
+use crate::error::{CtlResult, lists};
+use crate::output::console::note;
+use crate::prose;
+use garden_report::backup::findings::{self, Replies, Reply, Topic};
+use garden_report::backup::{Access, State};
+use garden_report::overview::Facts;
+use serde_json::{Map, Value};
+use std::time::{Duration, Instant};
+
+/// The change is stored already, so a member or a repository that does not respond must not delay the command for long.
+const LIMIT: Duration = Duration::from_secs(15);
+
+const POLL: Duration = Duration::from_millis(300);
+
+fn repository(document: &Map<String, Value>) -> Option<&str> {
+    document
+        .get("garden")?
+        .pointer("/backup/repository")?
+        .as_str()
+}
+
+/// Fails if a member cannot use a new repository, so that a script does not go on to switch archiving on.
+pub async fn after_edit(
+    session: &Session,
+    cluster: &Cluster,
+    before: &Map<String, Value>,
+    after: &Map<String, Value>,
+) -> CtlResult<()> {
+    let Some(wanted) = repository(after).filter(|new| repository(before) != Some(*new)) else {
+        return Ok(());
+    };
+    let has_it = |state: &State| {
+        state
+            .repository
+            .as_deref()
+            .is_some_and(|used| used.trim_end_matches('/') == wanted.trim_end_matches('/'))
+    };
+    let has_tried = |state: &State| {
+        let has_claimed = state.access != Access::Unknown
+            || !state.leads
+            || cluster.config.standby_cluster.is_some();
+        has_it(state) && (state.error.is_some() || (state.read_at.is_some() && has_claimed))
+    };
+    let is_pending = |reply: &Reply| match reply {
+        Reply::State(state) => !has_tried(state),
+        Reply::Unanswered(_) => true,
+        Reply::Patroni | Reply::Older => false,
+    };
+    let began = Instant::now();
+    let mut backups: Replies = session.backups(cluster).await;
+    while backups.values().any(is_pending) && began.elapsed() < LIMIT {
+        tokio::time::sleep(POLL).await;
+        backups = session.backups(cluster).await;
+    }
+    for (name, reply) in backups.iter().filter(|(_, reply)| is_pending(reply)) {
+        note(&match reply.state() {
+            Some(state) if !has_it(state) => {
+                format!("{name} does not use {wanted}. Its own file may override the setting")
+            }
+            _ => format!(
+                "{name} has not confirmed yet that it can use {wanted}; `gardenctl doctor` will show that"
+            ),
+        });
+    }
+    backups.retain(|_, reply| !is_pending(reply));
+    let led = cluster.leader().and_then(|name| backups.get(name)?.state());
+    let writes = led.is_some_and(|state| state.access == Access::Writes);
+    let found = Facts {
+        backups,
+        ..cluster.facts()
+    }
+    .backup_findings();
+    let about = |topic| found.iter().filter(move |finding| finding.topic == topic);
+    if let Some(first) = about(Topic::Unusable).next() {
+        let lines = about(Topic::Unusable).map(|finding| format!("  {}", finding.fact));
+        let text = "the setting is stored, but there will be no backups until this is corrected:";
+        return lists(text, lines.collect(), first.action.as_str());
+    }
+    for finding in about(Topic::Reader).chain(about(Topic::Differs)) {
+        note(&finding.text());
+    }
+    let restart = match about(Topic::Restart).next() {
+        Some(_) => "`gardenctl roll`, because archive_mode needs a restart. Then run ",
+        None => "",
+    };
+    if writes {
+        prose!(
+            "Next, run {restart}`gardenctl backup verify`, which waits for the first backup and proves it."
+        );
+    }
+    Ok(())
+}
