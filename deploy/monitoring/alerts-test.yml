@@ -455,3 +455,46 @@ tests:
     exp_samples:
     - {labels: '{alertname="PausedLong"}', value: 1}
     - {labels: '{alertname="PendingRestart",name="a"}', value: 1}
+
+- name: a backup is overdue through a change of leader, and the next one is never proved
+  interval: 1m
+  input_series:
+  - {series: 'garden_backup_finding{scope="demo",name="a",finding="old"}', values: 1x30 stale}
+  - {series: 'garden_backup_finding{scope="demo",name="b",finding="old"}', values: _x31 1x40 stale}
+  - {series: 'garden_backup_finding{scope="demo",name="b",finding="unproved"}', values: _x72 1x400}
+  promql_expr_test:
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 55m
+    exp_samples: []
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 65m
+    exp_samples:
+    - {labels: '{alertname="NoRecentBackup"}', value: 1}
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 7h
+    exp_samples: []
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 7h20m
+    exp_samples:
+    - {labels: '{alertname="BackupUnproved"}', value: 1}
+
+- name: the repository is down for all members, and the leader's disk fills
+  interval: 1m
+  input_series:
+  - {series: 'garden_backup_finding{scope="demo",name="a",finding="unusable"}', values: 1x90}
+  - {series: 'garden_backup_finding{scope="demo",name="b",finding="unusable"}', values: 1x90}
+  - {series: 'garden_backup_finding{scope="demo",name="a",finding="disk"}', values: 1x90}
+  - {series: 'garden_backup_disk_full_in_seconds{scope="demo",name="a"}', values: 25200-60x90}
+  promql_expr_test:
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 10m
+    exp_samples: []
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 55m
+    exp_samples:
+    - {labels: '{alertname="BackupsFail"}', value: 1}
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 65m
+    exp_samples:
+    - {labels: '{alertname="BackupsFail"}', value: 1}
+    - {labels: '{alertname="WalFillsDisk",name="a"}', value: 1}

@@ -216,3 +216,32 @@ groups:
     annotations:
       summary: "{{ $labels.name }} does not rejoin until an operator approves that it discards commits"
       runbook: docs/how-to/alerts.md#rewindawaitsapproval
+  # The leader reports the backups, so these rules drop the member's name and outlast a change of leader.
+  - alert: NoRecentBackup
+    expr: max by (scope) (garden_backup_finding{finding=~"missing|old"}) == 1
+    for: 1h
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.scope }} has no backup, or the next one is overdue"
+      runbook: docs/how-to/alerts.md#norecentbackup
+  - alert: BackupUnproved
+    expr: max by (scope) (garden_backup_finding{finding="unproved"}) == 1
+    for: 6h
+    labels: {severity: warning}
+    annotations:
+      summary: "no trial restore has proved the backups of {{ $labels.scope }} in time"
+      runbook: docs/how-to/alerts.md#backupunproved
+  - alert: BackupsFail
+    expr: max by (scope, finding) (garden_backup_finding{finding!~"missing|old|unproved|disk"}) == 1
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: "the backups of {{ $labels.scope }} need an operator: {{ $labels.finding }}"
+      runbook: docs/how-to/alerts.md#backupsfail
+  - alert: WalFillsDisk
+    expr: garden_backup_disk_full_in_seconds < 6 * 3600
+    for: 1m
+    labels: {severity: critical}
+    annotations:
+      summary: "WAL that cannot be archived fills the disk of {{ $labels.name }} in {{ $value | humanizeDuration }}"
+      runbook: docs/how-to/alerts.md#walfillsdisk

@@ -243,12 +243,15 @@ fn disk(state: &State) -> Option<Finding> {
 
 /// A day after a backup has followed the gap, only the [`summary`] mentions it, because nothing can be done.
 fn gap(state: &State, now: WallTime) -> Option<Finding> {
+    let is_recent = state
+        .restorable
+        .is_none_or(|period| period.from.millis_until(now) < DAY_MS);
     let gap = state
         .gap
         .as_ref()
-        .filter(|gap| !gap.has_backup_after || gap.at.millis_until(now) < DAY_MS)?;
+        .filter(|gap| !gap.has_backup_after || is_recent)?;
     let fact = format!(
-        "no restore can pass the gap in the archive that was found at {}: {}",
+        "the archive has a gap after the backup of {}, which no restore can pass: {}",
         utc(gap.at),
         gap.cause
     );

@@ -116,8 +116,11 @@ fn failures_are_findings_whatever_the_owner_has_set() {
         (json!({"last_trial": trial(false)}), "trial-failed!"),
         (json!({"last_trial": trial(true)}), "trial-failed"),
         (json!({"gap": gap(30, false)}), "gap!"),
-        (json!({"gap": gap(1, true)}), "gap"),
-        (json!({"gap": gap(30, true)}), ""),
+        (json!({"gap": gap(30, true)}), "gap"),
+        (
+            json!({"gap": gap(30, true), "restorable": {"from": ago(25), "to": NOW}}),
+            "",
+        ),
         (json!({"disk_full_in": 86400}), "disk"),
         (json!({"disk_full_in": 60, "error": "e"}), "disk! unusable!"),
     ] {
