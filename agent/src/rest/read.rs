@@ -160,7 +160,10 @@ pub(super) async fn metrics(State(shared): State<Arc<Shared>>, Now(published): N
         .failsafe()
         .is_some_and(|record| record.members.contains_key(me));
     let lost = super::lost_commits::count(&shared, published.last_view.as_deref()).await;
-    Answer::plain(metrics_of::page(&published, listed, lost, clock::now()))
+    let mut page = metrics_of::page(&published, listed, lost, clock::now());
+    let backups = shared.state.backup.state();
+    page.push_str(&metrics_of::backups(&published, &backups, clock::wall()));
+    Answer::plain(page)
 }
 
 /// `GET /garden/records`: the last known etcd keys, which `gardenctl` shows when etcd does not

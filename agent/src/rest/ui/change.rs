@@ -4,6 +4,7 @@
 use garden_report::overview::Severity;
 use garden_report::overview::change::{Change, Step};
 use garden_report::overview::receipt::{LastChange, State};
+use garden_report::text::utc;
 use proto::time::WallTime;
 
 /// The minimum width of a phase in percent of the bar, so that a phase of a few milliseconds stays visible.
@@ -96,10 +97,4 @@ fn label(step: Step) -> &'static str {
         Step::Promoted => "Taking the lock",
         Step::Routed => "Promotion",
     }
-}
-
-/// Formats a time in UTC, because the viewer and the member may be in different time zones.
-pub(super) fn utc(time: WallTime) -> String {
-    let stamp = jiff::Timestamp::from_millisecond(time.0).unwrap_or_default();
-    stamp.strftime("%Y-%m-%d %H:%M:%S UTC").to_string()
 }

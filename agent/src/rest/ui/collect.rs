@@ -26,7 +26,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 
 /// Timeout of each request. `gardenctl` uses the same, so both report the same members as unresponsive.
-const ASK_LIMIT: Duration = Duration::from_secs(1);
+pub(super) const ASK_LIMIT: Duration = Duration::from_secs(1);
 
 /// While etcd responds, the cached etcd keys are confirmed as current at least this often.
 const CONFIRMED_WITHIN_MS: i64 = 2000;

@@ -2,6 +2,7 @@
 //!
 //! Only a request for the page causes requests to the other members, and all viewers share their responses.
 
+mod backups;
 mod change;
 mod collect;
 mod page;
@@ -32,6 +33,7 @@ struct Cached {
     last: Option<Collection>,
     journals: Journals,
     survey: survey::Survey,
+    backups: backups::Backups,
 }
 
 #[derive(Clone)]
@@ -69,6 +71,7 @@ async fn current(shared: Arc<Shared>, cache: Cache) -> Option<Collection> {
         let published = shared.published();
         let mut facts = collect::facts(&shared, &published).await;
         cached.survey.complete(&shared, &mut facts).await;
+        cached.backups.complete(&shared, &mut facts).await;
         let change = cached.journals.last_change(&shared, &mut facts).await;
         let page = Arc::new(Page::new(&published, &facts, change, clock::wall()));
         let ended = clock::now();

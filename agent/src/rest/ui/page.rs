@@ -1,6 +1,6 @@
 //! What the template `agent/templates/status.html` shows. askama escapes every text but the style sheet and the script.
 
-use super::change::{ShownChange, utc};
+use super::change::ShownChange;
 use askama::Template;
 use base64::Engine;
 use garden_client::http::sibling_url;
@@ -8,6 +8,7 @@ use garden_report::overview::receipt::LastChange;
 use garden_report::overview::{Facts, Node, Overview, Role};
 use garden_report::rest::Published;
 use garden_report::rest::progress::size;
+use garden_report::text::utc;
 use proto::ids::MemberName;
 use proto::time::WallTime;
 use sha2::{Digest, Sha256};
@@ -38,6 +39,7 @@ pub(super) struct Page {
     /// The other members that serve a status page, each with its URL.
     others: Vec<(MemberName, String)>,
     change: Option<ShownChange>,
+    backups: Vec<String>,
     collected: String,
     etcd: String,
 }
@@ -93,6 +95,7 @@ impl Page {
             scope: facts.scope.clone(),
             others: rows.iter().filter_map(link).collect(),
             change: change.map(ShownChange::new),
+            backups: super::backups::lines(facts),
             collected: format!("Updated {}", utc(now)),
             me,
             overview,
