@@ -105,59 +105,61 @@ impl Watch<'_> {
     pub async fn fresh(self) -> CtlResult<Leader> {
         self.find(|_| true).await?;
         let leader = self.look("backup?fresh=1", REQUEST_LIMIT).await?;
-        let advice =
-            "this request needs the credentials of the REST API; `gardenctl doctor` checks them";
+        let advice = "see `gardenctl doctor`. This request needs the credentials of the REST API, and a repository that responds";
         let leader = leader.or_else(|why| says(why, advice))?;
         findings::unusable(&leader.name, &leader.state).map_or(Ok(leader), refuse)
     }
 
     /// The leader, unless something keeps it from making backups or trial restores.
     pub async fn ready(self) -> CtlResult<Leader> {
-        let began = Instant::now();
+        let (began, mut has_retried) = (Instant::now(), false);
         loop {
-            let mut leader = self.find(|_| true).await?;
-            if leader.state.error.is_some() {
-                // The cause may have been removed since the last attempt.
-                leader = self.fresh().await?;
-            }
+            let leader = self.find(|_| true).await?;
             match findings::obstacle(&leader.name, &leader.state) {
                 None => return Ok(leader),
                 Some(obstacle) if obstacle.topic == Topic::Missing => {
                     return says(NO_REPOSITORY, findings::SET_REPOSITORY);
                 }
                 Some(obstacle) if began.elapsed() > GRACE => return refuse(obstacle),
+                // The cause may have been removed since the last attempt.
+                Some(obstacle) if obstacle.topic == Topic::Unusable && !has_retried => {
+                    has_retried = self.look("backup?fresh=1", START_LIMIT).await.is_ok();
+                }
                 Some(_) => tokio::time::sleep(POLL).await,
             }
         }
     }
 
-    /// Sends a request that the leader must accept, and returns the body of its response.
-    pub async fn post(
-        self,
-        leader: &Leader,
-        endpoint: &str,
-        body: Option<String>,
-    ) -> CtlResult<Value> {
-        let Leader { name, record, .. } = leader;
-        let response = self
-            .session
-            .demand(name, record, Method::POST, endpoint, body)
-            .await?;
-        let advice = match response.status.as_u16() {
-            202 => return Ok(response.json().unwrap_or_default()),
-            401 | 403 => {
-                "this request needs the credentials of the REST API; see the sections ctl and restapi"
-            }
-            _ => "see `gardenctl doctor`",
-        };
-        let (status, text) = (response.status.as_u16(), response.text());
-        says(
-            format!(
-                "{name} has refused the request with status {status}: {}",
-                text.trim()
-            ),
-            advice,
-        )
+    /// Sends a request that the leader must accept, and returns the body of its response. A leader that is still
+    /// starting is asked again.
+    pub async fn post(self, endpoint: &str, body: Option<String>) -> CtlResult<Value> {
+        let began = Instant::now();
+        loop {
+            let Leader { name, record, .. } = self.find(|_| true).await?;
+            let response = self
+                .session
+                .demand(&name, &record, Method::POST, endpoint, body.clone())
+                .await?;
+            let (status, text) = (response.status.as_u16(), response.text());
+            let advice = match status {
+                202 => return Ok(response.json().unwrap_or_default()),
+                503 if began.elapsed() < START_LIMIT => {
+                    tokio::time::sleep(POLL).await;
+                    continue;
+                }
+                401 | 403 => {
+                    "this request needs the credentials of the REST API; see the sections ctl and restapi"
+                }
+                _ => "see `gardenctl doctor`",
+            };
+            return says(
+                format!(
+                    "{name} has refused the request with status {status}: {}",
+                    text.trim()
+                ),
+                advice,
+            );
+        }
     }
 
     /// Shows the progress until the state of whichever member leads has a `result`.

@@ -46,7 +46,7 @@ pub async fn backup(session: &Session, args: Backup) -> CtlResult<()> {
 async fn now(watch: Watch<'_>, kind: Option<Kind>) -> CtlResult<()> {
     let leader = watch.ready().await?;
     needs_repository(&leader.state)?;
-    let id = request(watch, &leader, "backup", json!(BackupRequest { kind })).await?;
+    let id = request(watch, "backup", json!(BackupRequest { kind })).await?;
     let has_ended = |state: &State| state.last_backup_attempt.clone().filter(|one| one.id >= id);
     let (leader, attempt) = watch.follow("backup", has_ended).await?;
     if let Some(error) = attempt.error {
@@ -77,13 +77,7 @@ async fn verify(watch: Watch<'_>, member: Option<String>) -> CtlResult<()> {
     let member = member.map(|name| known(watch.cluster, &name)).transpose()?;
     let leader = watch.ready().await?;
     let earlier = leader.state.last_backup_attempt.clone();
-    let id = request(
-        watch,
-        &leader,
-        "backup/verify",
-        json!(TrialRequest { member }),
-    )
-    .await?;
+    let id = request(watch, "backup/verify", json!(TrialRequest { member })).await?;
     // The trial waits for the first backup, which may fail.
     let has_ended = |state: &State| {
         let trial = state.last_trial.clone().filter(|trial| trial.id >= id);
@@ -128,7 +122,7 @@ async fn take_over(watch: Watch<'_>, is_forced: bool) -> CtlResult<()> {
     if !is_forced && !confirm("Take over the repository?")? {
         return declined("the repository was not taken over");
     }
-    watch.post(&leader, "backup/take-over", None).await?;
+    watch.post("backup/take-over", None).await?;
     let writes =
         |state: &State| (state.access == Access::Writes && state.error.is_none()).then_some(());
     let (leader, ()) = watch.follow("take-over", writes).await?;
@@ -143,19 +137,11 @@ async fn take_over(watch: Watch<'_>, is_forced: bool) -> CtlResult<()> {
 }
 
 /// Sends a request for work, and returns its id.
-async fn request(
-    watch: Watch<'_>,
-    leader: &Leader,
-    endpoint: &str,
-    body: serde_json::Value,
-) -> CtlResult<u64> {
-    let document = watch.post(leader, endpoint, Some(body.to_string())).await?;
+async fn request(watch: Watch<'_>, endpoint: &str, body: serde_json::Value) -> CtlResult<u64> {
+    let document = watch.post(endpoint, Some(body.to_string())).await?;
     let Ok(Accepted { id }) = serde_json::from_value(document) else {
         return says(
-            format!(
-                "{} has accepted the request, but its response cannot be read",
-                leader.name
-            ),
+            "the leader has accepted the request, but its response cannot be read",
             "use the gardenctl of the agents' version; `gardenctl backup list` shows the result",
         );
     };
