@@ -73,11 +73,6 @@ impl<'c> Host<'c> {
         let ports = self.cluster.ports();
         let (dir, postgres) = (member.dir.display(), &self.cluster.binaries().postgres);
         let mut text = text
-            // A dynamic setting is the same on all members, whose files are in different directories here.
-            .replace(
-                "command=pgbackrest --config=/etc/garden-agent/",
-                "command=pgbackrest --config=$(dirname $PWD)/",
-            )
             .replace(
                 "/etc/garden-agent/patroni.yml",
                 &member.config.display().to_string(),
@@ -93,7 +88,7 @@ impl<'c> Host<'c> {
                 &postgres.display().to_string(),
             )
             .replace(
-                "/var/lib/pgbackrest",
+                "/mnt/backups",
                 &self
                     .cluster
                     .dir()
@@ -102,10 +97,6 @@ impl<'c> Host<'c> {
                     .to_string(),
             )
             .replace("/var/tmp/", &format!("{dir}/"))
-            .replace(
-                "pg1-port=5432",
-                &format!("pg1-port={}", member.postgres_port),
-            )
             .replace(
                 "10.0.0.1 port=5000",
                 &format!("127.0.0.1 port={}", ports.writes),

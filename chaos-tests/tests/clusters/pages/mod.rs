@@ -25,6 +25,8 @@ use std::time::Duration;
 const DEMO: [&str; 2] = ["README.md", "docs/tutorial/first-cluster.md"];
 /// The page that continues with the backups of [`RESTORE`].
 const RESTORE_BY_HAND: &str = "docs/how-to/restore-by-hand.md";
+/// The page that makes the backups for [`RESTORE`].
+const BACKUPS: &str = "docs/how-to/backups.md";
 /// The page that needs backups.
 const RESTORE: &str = "docs/how-to/restore-from-backup.md";
 /// The production stack runs in containers. `deploy/gardenos-prod/test` tests it.
@@ -143,7 +145,7 @@ fn the_commands_of_the_how_to_pages_work() {
             pages.push(format!("docs/how-to/{}", entry?.file_name().display()));
         }
         pages.retain(|name| {
-            ![RESTORE, RESTORE_BY_HAND].contains(&name.as_str())
+            ![BACKUPS, RESTORE, RESTORE_BY_HAND].contains(&name.as_str())
                 && !CONTAINERS.contains(&name.as_str())
         });
         pages.retain(|name| !maintenance::PAGES.contains(&name.as_str()));
@@ -207,13 +209,17 @@ fn the_configuration_of_the_install_page_starts_a_cluster() {
     });
 }
 
-/// Makes backups, and restores the whole cluster to a point in time, and a single table.
+/// Makes backups, and restores the whole cluster to a point in time, first in place and then as a new cluster.
 #[test]
 fn the_commands_of_the_restore_page_bring_back_what_was_lost() {
     cluster_test("restore_page", async {
         let cluster = Builder::from_environment()?.quick().start().await?;
         cluster.settle(BOOTSTRAP_LIMIT).await?;
         let mut host = Host::new(&cluster)?;
+        for block in commands(BACKUPS)? {
+            host.run(&block).await?;
+        }
+        crate::doctor::reports(&cluster, 0, &[("OK", "; last proved at ")]).await?;
         restore(&mut host, RESTORE, "restore --to").await?;
         restore(&mut host, RESTORE_BY_HAND, "systemctl stop").await
     });
@@ -295,7 +301,7 @@ fn write(host: &Host, block: &Block) -> Result<()> {
 #[test]
 fn each_block_that_is_not_run_says_why() {
     let mut reasons = 0;
-    for name in DEMO.into_iter().chain([INSTALL, RESTORE]) {
+    for name in DEMO.into_iter().chain([INSTALL, BACKUPS, RESTORE]) {
         for block in page(name).expect("a page") {
             if let Some(why) = block.not_run {
                 assert!(why.len() > 10, "{}: {why:?} is no reason", block.place);
