@@ -166,16 +166,26 @@ pub fn of_leader(
     now: WallTime,
 ) -> Vec<Finding> {
     let mut found = Vec::from_iter(disk(state));
+    let is_read =
+        state.read_at.is_some() && (is_standby_cluster || state.access != Access::Unknown);
     if let Some(obstacle) = obstacle(name, state) {
         // The other site makes the backups of a standby cluster.
         let is_expected = is_standby_cluster && obstacle.topic == Topic::Reader;
         let is_wanted = state.check || obstacle.topic != Topic::Missing;
         found.extend((is_wanted && !is_expected).then_some(obstacle));
-    } else if !state.leads || (state.repository.is_some() && state.read_at.is_none()) {
+    } else if !state.leads || (state.repository.is_some() && !is_read) {
         let fact = format!("the backups are not checked, because {name} has not read them yet");
         let action = "If this lasts, see the log of its agent";
         found.push(Finding::new(Topic::Unchecked, fact, action));
-    } else if !is_standby_cluster {
+    } else if is_standby_cluster {
+        let fact = "a standby cluster makes no backups, and no other cluster is known to make them";
+        let action = "Give both sites the same garden.backup.repository, and let the primary site write to it";
+        found.extend(
+            state
+                .check
+                .then(|| Finding::new(Topic::Missing, fact, action)),
+        );
+    } else {
         found.extend(gap(state, now));
         found.extend(damaged(state));
         found.extend(backup_failed(state));

@@ -107,6 +107,7 @@ fn failures_are_findings_whatever_the_owner_has_set() {
         (json!({"error": "e"}), "unusable!"),
         (json!({"read_at": null}), "unchecked"),
         (json!({"leads": false}), "unchecked"),
+        (json!({"access": "unknown"}), "unchecked"),
         (json!({"awaits_restart": true}), "restart"),
         (json!({"access": {"reads": {"owner": "o"}}}), "reader"),
         (
@@ -134,6 +135,7 @@ fn failures_are_findings_whatever_the_owner_has_set() {
 fn a_standby_cluster_is_expected_to_read() {
     let reader = reply(&json!({"access": {"reads": {"owner": "o"}}, "last_proved": null}));
     assert_eq!(labels(vec![reader], true), "");
+    assert_eq!(labels(vec![reply(&json!({}))], true), "missing");
 }
 
 #[test]
