@@ -1,6 +1,6 @@
 //! The leader's part in a trial restore: it orders one when it is due, chooses the member, and replaces one that fails.
 
-use super::{Service, WORK_LIMIT};
+use super::Service;
 use crate::clock;
 use garden_report::backup::record::{Assignment, Choice, Decline, Record, Standby, TrialOrder};
 use garden_report::backup::{Running, State, Work};
@@ -12,6 +12,9 @@ use std::time::Duration;
 
 /// How long a member has to start. An agent of version 0.5.0 never does.
 const START_LIMIT: Duration = Duration::from_secs(30);
+
+/// A trial that takes longer is taken to hang.
+const WORK_LIMIT: Duration = Duration::from_secs(48 * 3600);
 
 /// Timeout of the request for a member's progress.
 const ASK_LIMIT: Duration = Duration::from_secs(1);

@@ -1,7 +1,7 @@
 //! Makes the backups that are due or requested, on the primary.
 
 use super::job::{Job, Timer};
-use super::{Service, WORK_LIMIT, described, reading};
+use super::{Service, described, reading};
 use crate::clock;
 use crate::postgres::PgContext;
 use crate::repository::Progress;
@@ -185,8 +185,8 @@ impl Service {
         });
         let tools = (self.ctx.clone(), self.store.etcd.client().clone());
         let mut published = self.published.clone();
-        // The job watches the status itself, because a round may be waiting for etcd.
-        let job = Job::spawn(&self.wake, WORK_LIMIT, |cancel| async move {
+        // The job watches the status itself, because a round may be waiting for etcd. A backup that stalls ends by itself.
+        let job = Job::spawn(&self.wake, Duration::MAX, |cancel| async move {
             let yields = async { drop(published.wait_for(|now| must_yield(now)).await) };
             tokio::select! {
                 result = back_up(tools, kind, progress, &cancel) => result.map(Some),

@@ -46,9 +46,6 @@ const IDLE: Duration = Duration::from_secs(3);
 /// The same while progress is shown.
 const BUSY: Duration = Duration::from_secs(1);
 
-/// A backup or trial that takes longer is taken to hang. pgBackRest resumes a backup where it was ended.
-const WORK_LIMIT: Duration = Duration::from_secs(48 * 3600);
-
 /// The longest error that is stored in etcd, in characters.
 const ERROR_MAX: usize = 2000;
 

@@ -5,7 +5,6 @@
 use super::job::Job;
 use super::{Service, described};
 use crate::clock;
-use crate::postgres::tool::Tool;
 use crate::postgres::{PgContext, pgdata};
 use crate::recovery::{self, NoRoom, Programs, Request, Source};
 use anyhow::{Context, Result};
@@ -17,16 +16,11 @@ use proto::core::seen::DataDir;
 use proto::dcs::ClusterView;
 use proto::time::{MonoTime, WallTime};
 use std::path::PathBuf;
-use std::process::Stdio;
 use std::sync::Arc;
 use tokio::sync::watch;
 
 /// The trial's programs inherit this. Linux derives their priority on the disk from it.
 const NICE: i32 = 10;
-
-/// Stops the copy's server when its input ends, which the agent's death causes. Nothing else would keep that server
-/// from filling the disk. The pause lets a server that is just starting write its `postmaster.pid`.
-const STOPPER: &str = r#"read -r _; sleep 1; exec "$0" stop -m immediate -D "$1""#;
 
 #[derive(Default)]
 pub(super) struct Runner {
@@ -98,15 +92,10 @@ async fn prove(programs: &Programs, view: &ClusterView, assigned: &Assignment) -
         history = history.reaching(position);
     }
     let dir = home.join("data");
-    let stopper = Tool::new("/bin/sh", ["-c", STOPPER]).arg(ctx.bin("pg_ctl"));
-    let mut stopper = stopper.arg(&dir).command();
-    stopper.current_dir("/").kill_on_drop(true);
-    stopper.stdout(Stdio::null()).stderr(Stdio::null());
-    let _stopper = stopper.stdin(Stdio::piped()).spawn()?;
     let main_file = pgdata::main_file(&config.postgresql);
-    let request = Request::new(source, history, dir, home, main_file);
+    let request = Request::new(source, history, dir.clone(), home, main_file);
     let recovered = recovery::recover(programs, request).await?;
-    recovery::check(&recovered).await?;
+    recovery::guarded(&dir, recovery::check(&recovered)).await?;
     Ok(Proved {
         reached: recovered
             .last_commit

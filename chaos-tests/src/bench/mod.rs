@@ -1,5 +1,6 @@
 //! Measures one program for the benchmark: on a cluster with quorum commits, and on an asynchronous one.
 
+mod backups;
 pub mod commits;
 mod costs;
 mod gaps;
@@ -34,6 +35,8 @@ pub enum Part {
     Upgrade,
     /// What `gardenctl restore` adds to the time of pgBackRest and recovery.
     Restore,
+    /// `gardenctl backup now --full` and `garden-agent recover` on 200 MB and 2 GB, beside pgBackRest and PostgreSQL alone.
+    Backups,
     /// One `gardenctl upgrade` of the large database. Needs what the parts `large` and `upgrade` need.
     LargeUpgrade,
     /// One `gardenctl restore` of the large database.
@@ -109,6 +112,7 @@ pub async fn run(builder: Builder, parts: &[Part], rounds: usize, shrink: u64) -
             Part::Costs => costs::measure(&cluster.await?, figures).await?,
             Part::Upgrade => procedures::upgrade(builder, rounds, figures).await?,
             Part::Restore => procedures::restore(builder, rounds, figures).await?,
+            Part::Backups => backups::measure(builder, rounds, shrink, figures).await?,
             Part::Sites => sites::measure(builder, rounds, figures).await?,
         }
     }

@@ -32,7 +32,8 @@ struct Args {
         default_value = "quorum,asynchronous,costs"
     )]
     parts: Vec<Part>,
-    /// Divides the size, the load and the disk speed of the part `large`, which leaves its times about the same.
+    /// Divides the size, the load and the disk speed of the part `large`, which leaves its times about the same, and the
+    /// sizes of the part `backups`.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=16))]
     shrink: u64,
     /// Directory of the PostgreSQL binaries.
@@ -100,6 +101,7 @@ fn run(args: &Args) -> Result<()> {
                 Part::Sites
                     | Part::Upgrade
                     | Part::Restore
+                    | Part::Backups
                     | Part::LargeUpgrade
                     | Part::LargeRestore
                     | Part::LargeSlowRestore

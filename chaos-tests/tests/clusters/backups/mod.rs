@@ -5,4 +5,5 @@ mod failing_s3;
 mod recovery;
 mod reports;
 mod repository;
+mod service;
 mod stalled_archive;
