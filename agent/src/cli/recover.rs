@@ -223,7 +223,11 @@ async fn finish(args: &Args, copy: &Recovered) -> Result<()> {
     copy.notes.iter().try_for_each(|note| say(note))?;
     for query in &args.query {
         let psql = server.psql(&server.superuser());
-        let psql = psql.arg("-At").arg("--set=ON_ERROR_STOP=1").arg("-c");
+        let psql = psql
+            .arg("-At")
+            .arg("--pset=pager=off")
+            .arg("--set=ON_ERROR_STOP=1")
+            .arg("-c");
         let mut command = psql.arg(query).command();
         let ran = server.programs.cancel.run_until_cancelled(command.status());
         let status = ran.await.context("the query was cancelled")??;

@@ -2,7 +2,7 @@
 //! history files that `restore_command` can fetch.
 
 use super::{History, Private, Programs, Request, examine, files, place};
-use crate::postgres::conf::escape;
+use crate::postgres::conf::{escape, limited};
 use crate::postgres::jobs::archive;
 use crate::postgres::pgdata::wal_end::segment;
 use crate::postgres::pgdata::{self, controldata, history};
@@ -119,7 +119,8 @@ async fn restore_command(programs: &Programs, request: &Request) -> Result<Strin
     let data = format!("--data_directory={}", request.dir.display());
     let show = programs.tool("postgres", &["-C", "restore_command", &file, &data, "-D"]);
     let shown = programs.run(show.arg(&request.dir)).await?.stdout;
-    let command = String::from_utf8_lossy(&shown).trim().to_owned();
+    // A standby's own command would give up on an archive that fails.
+    let command = limited::owners(String::from_utf8_lossy(&shown).trim());
     ensure!(
         !command.is_empty(),
         "garden.restore_method has written no restore_command, and postgresql.recovery_conf has none"

@@ -72,7 +72,7 @@ pub(super) async fn be_patient(
         written => written,
     };
     if let Some(command) = written.filter(|command| !command.is_empty()) {
-        let command = conf::escape(&fetch_wal::patient(&command, &work));
+        let command = conf::escape(&fetch_wal::patient(&conf::limited::owners(&command), &work));
         text.extend(format!("\n{COMMAND} = '{command}'\n").bytes());
         job.blocking(move || pgdata::write_durably(&file, &text, pgdata::file_mode(&dir)))
             .await?;

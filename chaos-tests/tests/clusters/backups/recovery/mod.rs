@@ -86,7 +86,7 @@ async fn archive(leader: &Member) -> Result<String> {
     Ok(name)
 }
 
-/// Makes a staging copy that archives into production's stanza. It has only the order 99, and is ahead of production.
+/// Makes a staging copy that archives into production's stanza. Each of its orders is 99.
 async fn stray(cluster: &Cluster) -> Result<()> {
     let leader = whole(cluster).await?;
     archive(leader).await?;

@@ -191,7 +191,15 @@ impl<'a> Lineage<'a> {
         };
         let began = real(self.archive)
             .find(|branch| branch.timeline == successor)
-            .and_then(|branch| branch.began);
+            .and_then(|branch| {
+                // The archive's times are whole seconds, so a restore's own record can tell more.
+                let fork = branch
+                    .history
+                    .as_ref()
+                    .and_then(|file| file.switches.last());
+                let exact = fork.and_then(recorded).map(|(_, at)| at);
+                branch.began.max(exact)
+            });
         let is_outside = other.last.is_some() && other.last >= history.switch_point(other.timeline);
         is_outside && (other.last_at.zip(began)).is_none_or(|(last, began)| last >= began)
     }
