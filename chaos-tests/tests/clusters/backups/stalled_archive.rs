@@ -9,13 +9,17 @@ use std::path::PathBuf;
 
 const HANGS: &str = "sleep 600";
 
-/// A promotion's ten requests in series would take longer than `ttl`.
-const IS_SLOW: &str = "sleep 3";
+/// Each request is noted, because a promotion waits for them in series.
+const IS_SLOW: &str = "echo $f >>$HOME/requests; sleep 1";
+
+/// PostgreSQL alone makes about ten requests until it is promoted.
+const REQUESTS_MAX: usize = 5;
 
 /// pgBackRest repeats a 503 for a minute.
 const ANSWERS_503: &str = "sleep 60; echo 'ERROR: [039]: HTTP request failed with 503'; exit 39";
 
-const RESTORE: &str = "a=$HOME/../node1/archive; test ! -e $a.fault || . $a.fault; cp $a/%f %p";
+const RESTORE: &str =
+    "a=$HOME/../node1/archive f=%f; test ! -e $a.fault || . $a.fault; cp $a/%f %p";
 
 fn with_archive(synchronous: Value) -> Value {
     let store = "a=$HOME/../node1/archive; mkdir -p $a && test ! -e $a/%f && cp %p ../copy && mv ../copy $a/%f";
@@ -75,6 +79,13 @@ fn goes_on(fault: &str, synchronous: Value, event: Event) {
             }
         }
         for member in scene.cluster.members() {
+            let requests = std::fs::read_to_string(member.dir.join("requests")).unwrap_or_default();
+            let leads = member.check("/primary").await == Some(200);
+            eprintln!("REQ {} {leads} {requests}", member.name);
+            ensure!(
+                !leads || requests.lines().count() <= REQUESTS_MAX,
+                "the promotion has waited for {requests}"
+            );
             let is_stuck = member
                 .log_since(0)
                 .contains("promotion has made no progress");
@@ -100,7 +111,7 @@ fn a_killed_leader_is_replaced_while_the_archive_answers_503() {
 
 #[test]
 fn a_killed_leader_is_replaced_while_the_archive_is_slow() {
-    goes_on(IS_SLOW, json!("quorum"), Event::LeaderIsKilled);
+    goes_on(IS_SLOW, json!(false), Event::LeaderIsKilled);
 }
 
 #[test]
@@ -110,7 +121,7 @@ fn writes_return_after_a_crash_while_the_archive_hangs() {
 
 #[test]
 fn writes_return_after_a_crash_while_the_archive_answers_503() {
-    goes_on(ANSWERS_503, json!(false), Event::PostmasterCrashes);
+    goes_on(ANSWERS_503, json!("quorum"), Event::PostmasterCrashes);
 }
 
 #[test]
