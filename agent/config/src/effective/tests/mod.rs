@@ -1,3 +1,4 @@
+mod backup;
 mod etcd;
 mod garden;
 mod guards;

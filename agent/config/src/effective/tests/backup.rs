@@ -1,0 +1,56 @@
+//! `garden.backup`.
+
+use super::{local, map};
+use crate::backup::SecretSource;
+use crate::secret::Secret;
+use crate::{Backup, Keep};
+use serde_json::{Value, json};
+
+fn backup(file: &str, env: &[(&str, &str)], shared: Value) -> Backup {
+    let dynamic = map(json!({"garden": {"backup": shared}}));
+    let effective = local(file, env).effective(&dynamic);
+    effective.expect("the agent starts").0.backup
+}
+
+#[test]
+fn a_variable_wins_over_the_file_and_the_file_over_etcd() {
+    let shared =
+        json!({"repository": "/a/", "keep": 2, "stanza": "shared", "passphrase": "in etcd"});
+    let env = [
+        ("GARDEN_BACKUP_STANZA", "env"),
+        ("GARDEN_BACKUP_S3_KEY", "0123"),
+    ];
+    let found = backup(
+        "garden: {backup: {keep: 4w, stanza: file, full: off}}",
+        &env,
+        shared,
+    );
+    assert_eq!(found.problem, None);
+    assert_eq!(found.repository.map(|it| it.to_string()), Some("/a".into()));
+    assert_eq!((found.keep, &*found.stanza), (Keep::Days(28), "env"));
+    assert_eq!(found.full.to_string(), "off");
+    assert_eq!(found.s3.key, Some(SecretSource::Text(Secret::new("0123"))));
+    assert_eq!(found.passphrase, None);
+}
+
+#[test]
+fn a_local_mistake_is_named_without_its_value() {
+    for (section, problem) in [
+        ("{keep: hush}", "garden.backup.keep: expected days"),
+        ("{passphrse: hush}", "did you mean passphrase?"),
+        ("{passphrase: 0123}", "put it in quotes"),
+        ("{passphrase: \"hush\\nx=y\"}", "one line"),
+        ("{passphrase: hush, passphrase_file: /a}", "remove one"),
+        ("{repository: 's3://bucket'}", "needs garden.backup.s3.key"),
+        ("{options: {'a=b': hush}}", "the name of an option"),
+        ("{options: {repo1-cipher-pass: hush}}", "the agent controls"),
+        ("hush", "expected a mapping"),
+    ] {
+        let found = backup(&format!("garden: {{backup: {section}}}"), &[], json!({}));
+        let found = found.problem.unwrap_or_default();
+        assert!(
+            found.contains(problem) && !found.contains("hush"),
+            "{section}: {found}"
+        );
+    }
+}
