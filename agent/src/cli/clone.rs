@@ -116,6 +116,7 @@ pub fn main(args: &Args) -> Result<()> {
 /// This program, without the variables that would override the new file.
 fn agent() -> Result<Command> {
     let mut command = Command::new(std::env::current_exe()?);
+    command.arg0("garden-agent");
     for name in env::capture().keys() {
         command.env_remove(name);
     }

@@ -138,7 +138,8 @@ impl Copies {
 impl Life {
     fn status(&self) -> Status {
         let mut status = self.status.borrow().clone();
-        if status.exists() && self.programs.cancel.is_cancelled() {
+        let is_in_use = matches!(status.stage, Stage::Working(_) | Stage::Open { .. });
+        if is_in_use && self.programs.cancel.is_cancelled() {
             status.stage = Stage::Working("removing the copy".into());
         } else if let Stage::Working(activity) = &mut status.stage {
             activity.clone_from(&self.programs.activity.borrow());
@@ -162,9 +163,7 @@ impl Life {
         // A copy whose files remain must not count as removed.
         while let Err(err) = clear(&self.programs.ctx, &self.work).await {
             tracing::error!("the restored copy cannot be removed: {err:#}");
-            let psql = String::new();
-            let until = format!("its next attempt, after this error: {err:#}");
-            self.set_stage(Stage::Open { psql, until });
+            self.set_stage(Stage::Stuck(format!("{err:#}")));
             tokio::time::sleep(Duration::from_secs(60)).await;
         }
         tracing::info!("the restored copy is gone: {why:#}");

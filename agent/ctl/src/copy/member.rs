@@ -177,7 +177,7 @@ impl<'a> Member<'a> {
     pub async fn opened(self, id: u64) -> CtlResult<Status> {
         let why = match self.settled(id).await? {
             Some(Status {
-                stage: Stage::Removed(why),
+                stage: Stage::Removed(why) | Stage::Stuck(why),
                 ..
             }) => why,
             Some(status) => return Ok(status),

@@ -159,6 +159,7 @@ fn describe(member: Member<'_>, status: &Status) {
             say!("The agent removes the copy at {until}. To remove it earlier: {REMOVE}");
         }
         Stage::Working(activity) => say!("{name} is working on a copy: {activity}."),
+        Stage::Stuck(why) => say!("{name} cannot remove its copy: {why}."),
         Stage::Removed(why) => say!("The copy on {name} is gone: {why}."),
     }
 }

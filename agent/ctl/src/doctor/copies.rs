@@ -11,13 +11,15 @@ use garden_report::copy::Stage;
 pub async fn findings(session: &Session, cluster: &Cluster) -> Vec<Finding> {
     let mut notes = Notes::default();
     for (member, status) in existing(session, cluster, false).await {
-        if let Stage::Open { until, .. } = status.stage {
-            let text = format!(
-                "{} keeps a restored copy of the data until {until}. If it is not needed, run `{REMOVE}`",
-                member.name
-            );
-            notes.warn("copies", text);
-        }
+        let name = member.name;
+        let text = match status.stage {
+            Stage::Open { until, .. } => format!(
+                "{name} keeps a restored copy of the data until {until}. If it is not needed, run `{REMOVE}`"
+            ),
+            Stage::Stuck(why) => format!("{name} cannot remove a restored copy: {why}"),
+            Stage::Working(_) | Stage::Removed(_) => continue,
+        };
+        notes.warn("copies", text);
     }
     notes.into_findings()
 }

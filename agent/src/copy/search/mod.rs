@@ -53,7 +53,7 @@ pub(super) async fn search(
     wanted: &Table,
     must_reach: Option<Lsn>,
 ) -> Result<Drops> {
-    let (mut until, mut short) = (None, None);
+    let (mut until, mut short) = (None::<Lsn>, None);
     let mut nothing = format!("the search for the drop of {wanted} has failed");
     loop {
         recovery::create_private(&request.dir)?;

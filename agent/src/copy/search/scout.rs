@@ -12,7 +12,8 @@ use std::time::Duration;
 use tokio_postgres::Client;
 
 /// Its data is thrown away. It must have room for the primary's background workers, so it loads no library that has one.
-const STANDBY: [&str; 8] = [
+const STANDBY: [&str; 9] = [
+    "max_logical_replication_workers=0",
     "archive_mode=off",
     "hot_standby=on",
     "primary_conninfo=",

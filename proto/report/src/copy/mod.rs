@@ -89,6 +89,8 @@ pub enum Stage {
         /// When the agent removes it.
         until: String,
     },
+    /// Its files cannot be removed, for this reason. The agent keeps trying.
+    Stuck(String),
     /// It has failed or was removed, for this reason.
     Removed(String),
 }

@@ -4,9 +4,9 @@ use super::{
     back_up_again, builder, copy, digest, has_no_copy, in_copy, load, refused, run_in, written,
 };
 use anyhow::{Context, ensure};
-use chaos_tests::backups::{archive_all, backed_up, files, repository};
-use chaos_tests::cluster_test;
+use chaos_tests::backups::{LIMIT, archive_all, backed_up, files, repository};
 use chaos_tests::procedures::{restorable, whole};
+use chaos_tests::{cluster_test, wait};
 use serde_json::json;
 
 const ORDERS: &str =
@@ -128,11 +128,11 @@ fn a_drop_that_cannot_be_undone_exactly_is_an_error() {
         leader
             .reconfigure(&json!({"restapi": {"authentication": {"password": "CHANGE-ME"}}}))
             .await?;
-        refused(
-            &cluster,
-            &["--table", "orders", "--dump", "x.sql"],
-            "only to callers with a password",
-        )
+        wait::until("the reload", LIMIT, || async {
+            let options = ["--table", "orders", "--dump", "x.sql"];
+            let outcome = refused(&cluster, &options, "only to callers with a password").await;
+            outcome.map_err(|err| err.to_string())
+        })
         .await
     });
 }

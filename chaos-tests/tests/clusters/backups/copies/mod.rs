@@ -93,7 +93,7 @@ async fn load(cluster: &Cluster, database: &str, file: &str, table: &str) -> Res
 }
 
 fn copy_dir(member: &Member) -> PathBuf {
-    member.dir.join("data.garden/copy")
+    member.data_dir().with_extension("garden").join("copy")
 }
 
 fn has_no_copy(cluster: &Cluster) -> bool {

@@ -4,7 +4,7 @@ use super::{builder, copy, copy_dir, digest, has_no_copy, in_copy, refused};
 use anyhow::{Context, Result, ensure};
 use chaos_tests::backups::{LIMIT, backed_up, files, repository};
 use chaos_tests::procedures::whole;
-use chaos_tests::{Cluster, Member, cluster_test, http, process, wait};
+use chaos_tests::{Cluster, Member, cluster_test, disks, http, process, wait};
 use nix::sys::signal::Signal;
 
 async fn standby(cluster: &Cluster) -> Result<&Member> {
@@ -102,5 +102,23 @@ fn a_copy_is_removed_on_request_and_after_its_agent_was_killed() {
         ensure!(member.wait_agent(LIMIT) && copy_dir(member).exists());
         member.start()?;
         disappears(&cluster, pid).await
+    });
+}
+
+/// The reserve of this disk is 256 MB.
+#[test]
+fn a_copy_gives_way_when_the_disk_gets_crowded() {
+    disks::enter().expect("a mount namespace");
+    cluster_test("copy_crowded", async {
+        let cluster = backed_up(builder(1)?.disks(true)).await?;
+        let member = whole(&cluster).await?;
+        copy(&cluster, &["--to", "latest"]).await?;
+        let pid = postmaster(member)?;
+        disks::fill(&member.disk().context("no disk")?, 200 << 20)?;
+        disappears(&cluster, pid).await?;
+        let status = member.document("/garden/copy").await?.to_string();
+        ensure!(!status.contains("open"), "{status}");
+        member.sql("CREATE TABLE orders (n int)").await?;
+        Ok(())
     });
 }
