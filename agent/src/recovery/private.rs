@@ -20,7 +20,13 @@ use tokio_postgres::Client;
 pub const PORT: u16 = 50432;
 
 /// They are passed on the command line, where they also override `postgresql.auto.conf`.
-const ISOLATION: [&str; 21] = [
+const ISOLATION: [&str; 26] = [
+    // A standby's configuration has these, and PostgreSQL takes even an empty one after the real target for a second.
+    "recovery_target=",
+    "recovery_target_lsn=",
+    "recovery_target_name=",
+    "recovery_target_time=",
+    "recovery_target_xid=",
     "listen_addresses=",
     "synchronous_standby_names=",
     "archive_command=",
