@@ -5,7 +5,7 @@ use crate::access::session::Session;
 use crate::error::{CtlResult, lists};
 use crate::output::console::note;
 use crate::prose;
-use garden_report::backup::findings::{self, Replies, Reply, Topic};
+use garden_report::backup::findings::{Replies, Reply, Topic};
 use garden_report::backup::{Access, State};
 use garden_report::overview::Facts;
 use serde_json::{Map, Value};

@@ -158,19 +158,21 @@ fn one_setting_and_two_commands_lead_to_a_proved_backup() {
             "{metrics}"
         );
         ensure!(!metrics.contains("garden_backup_finding{"), "{metrics}");
-
-        // A member's own file wins, and its text stays text.
-        let other = json!({"garden": {"backup": {"repository": "/nowhere/<b>"}}});
-        let standby =
-            cluster.member(cluster.look().await.map_err(anyhow::Error::msg)?.replicas[0])?;
-        standby.edit(&other)?;
-        cluster.ctl_ok(&["reload", "garden", "--force"]).await?;
-        prints(
-            &cluster,
-            &["doctor"],
-            &format!("is /nowhere/<b> on {}", standby.name),
-        )
-        .await?;
-        crate::verdicts::page_warns(standby, "is /nowhere/&#60;b&#62; on").await
+        another_repository_is_named(&cluster).await
     });
+}
+
+/// A member's own file wins, and its text stays text.
+async fn another_repository_is_named(cluster: &Cluster) -> Result<()> {
+    let other = json!({"garden": {"backup": {"repository": "/nowhere/<b>"}}});
+    let standby = cluster.member(cluster.look().await.map_err(anyhow::Error::msg)?.replicas[0])?;
+    standby.edit(&other)?;
+    cluster.ctl_ok(&["reload", "garden", "--force"]).await?;
+    prints(
+        cluster,
+        &["doctor"],
+        &format!("is /nowhere/<b> on {}", standby.name),
+    )
+    .await?;
+    crate::verdicts::page_warns(standby, "is /nowhere/&#60;b&#62; on").await
 }

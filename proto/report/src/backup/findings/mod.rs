@@ -197,6 +197,9 @@ pub fn of_leader(
 
 /// What keeps the leader from making a backup or a trial restore.
 pub fn obstacle(name: &MemberName, state: &State) -> Option<Finding> {
+    if let Some(unusable) = unusable(name, state) {
+        return Some(unusable);
+    }
     let Some(repository) = &state.repository else {
         let fact = "the cluster makes no backups, because garden.backup.repository is not set";
         let action = format!(
@@ -204,9 +207,6 @@ pub fn obstacle(name: &MemberName, state: &State) -> Option<Finding> {
         );
         return (!state.restore_method).then(|| Finding::new(Topic::Missing, fact, action));
     };
-    if let Some(unusable) = unusable(name, state) {
-        return Some(unusable);
-    }
     if let Access::Reads { owner } = &state.access {
         let fact = format!(
             "{repository} belongs to another cluster, named {owner}, so this cluster only reads it and has no backups"
@@ -222,7 +222,9 @@ pub fn obstacle(name: &MemberName, state: &State) -> Option<Finding> {
 
 /// The error of the repository on one member.
 pub fn unusable(name: &MemberName, state: &State) -> Option<Finding> {
-    let (repository, error) = (state.repository.as_ref()?, state.error.as_ref()?);
+    let error = state.error.as_ref()?;
+    // The setting itself may be invalid.
+    let repository = state.repository.as_deref().unwrap_or("of garden.backup");
     let fact = format!("{name} cannot use the repository {repository}: {error}");
     let action = "All members need pgBackRest, the same garden.backup, and access to the repository as the agent's user";
     Some(Finding::new(Topic::Unusable, fact, action).urgent_if(true))

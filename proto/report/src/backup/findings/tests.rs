@@ -105,6 +105,7 @@ fn failures_are_findings_whatever_the_owner_has_set() {
     for (changes, expected) in [
         (json!({"backups": [damaged]}), "damaged!"),
         (json!({"error": "e"}), "unusable!"),
+        (json!({"error": "e", "repository": null}), "unusable!"),
         (json!({"read_at": null}), "unchecked"),
         (json!({"leads": false}), "unchecked"),
         (json!({"access": "unknown"}), "unchecked"),
