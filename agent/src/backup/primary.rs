@@ -123,10 +123,12 @@ impl Server {
         })
     }
 
-    /// `position` is older than the files, so each segment before it has a status file.
+    /// `position` is older than the files, so each segment before it has a status file, and later ones may.
     fn note(&mut self, files: &Files, position: Lsn, fails: bool) {
         let size = self.lineage.segment_bytes;
-        let next = (position.0 / size).min(files.first.unwrap_or(u64::MAX));
+        let done = files.last.and_then(|(file, _)| file.segment);
+        let complete = done.map_or(0, |last| last + 1).max(position.0 / size);
+        let next = complete.min(files.first.unwrap_or(u64::MAX));
         self.archived = Lsn(next * size);
         if let Some((file, at)) = files.last
             && self.last_archived.replace(file) != Some(file)
