@@ -140,6 +140,8 @@ impl Service {
             Err(error) => {
                 let text = described(&error);
                 tracing::warn!("the backup has failed: {text}");
+                // The cluster may have lost the repository, or only the expiry may have failed.
+                self.reader.look_again();
                 (None, Some(text))
             }
         };

@@ -90,7 +90,7 @@ impl Reader {
         self.waiters[0].extend(waiters.into_iter().flatten());
     }
 
-    /// Claims and lists at once, because the settings have changed.
+    /// Claims and lists at once.
     pub fn look_again(&mut self) {
         if !self.takes_over {
             (self.claiming, self.next_claim) = Default::default();
