@@ -118,11 +118,11 @@ fn a_failed_backup_is_repeated_and_the_schedule_gives_an_incremental_one() {
 #[test]
 fn wal_limit_gives_a_reported_gap_and_a_new_backup() {
     cluster_test("gap_and_backup", async {
-        let cluster = backed_up_with(builder(1)?, &json!({"wal_limit": "32MB"})).await?;
+        let cluster = backed_up_with(builder(1)?, &json!({"wal_limit": "64MB"})).await?;
         let (leader, repository) = (cluster.member(0)?, backups::repository(&cluster));
         let first = leader.document("/backup").await?["restorable"].take();
         set_permissions(&repository, Permissions::from_mode(0o000))?;
-        for _ in 0..5 {
+        for _ in 0..7 {
             add_rows(leader, 10).await?;
             leader.sql("SELECT pg_switch_wal()").await?;
         }
