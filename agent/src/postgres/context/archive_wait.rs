@@ -64,6 +64,10 @@ pub(crate) struct State {
     missing: BTreeMap<String, Instant>,
 }
 
+fn is_history(name: &str) -> bool {
+    name.ends_with(".history")
+}
+
 impl State {
     /// Takes the member's situation. Returns whether a running call must be judged again.
     pub fn steer(
@@ -84,7 +88,7 @@ impl State {
         }
         (self.need, self.patience) = (need, patience.min(LIMIT_MAX));
         if !self.is_leaderless() {
-            self.missing.clear();
+            self.missing.retain(|name, _| is_history(name));
         }
         changed
     }
@@ -118,18 +122,19 @@ impl State {
             return None;
         };
         let is_needed = self.catches_up || self.refusals.get(name) >= Some(&REFUSALS_MAX);
-        (is_needed && upstream.streams() && !name.contains('.')).then(|| upstream.clone())
+        (is_needed && upstream.streams() && !is_history(name)).then(|| upstream.clone())
     }
 
-    /// Whether the archive has just reported this file as missing. A promotion requests two files ten times in all.
+    /// Whether the archive has just reported this file as missing. A promotion requests each file several times.
     pub fn is_missing(&self, name: &str, now: Instant) -> bool {
-        self.missing.get(name).is_some_and(|until| now < *until)
+        self.is_leaderless() && self.missing.get(name).is_some_and(|until| now < *until)
     }
 
-    /// Notes that the archive lacks a file, according to a call that began without a leader.
-    pub fn note_missing(&mut self, name: &str, now: Instant) {
+    /// Notes that the archive lacks a file, according to a call that `had_leader` at its start. A leader may have
+    /// archived a segment since, but not the history of a later timeline.
+    pub fn note_missing(&mut self, name: &str, had_leader: bool, now: Instant) {
         self.missing.retain(|_, until| now < *until);
-        if self.is_leaderless() {
+        if is_history(name) || (!had_leader && self.is_leaderless()) {
             self.missing.insert(name.to_owned(), now + REMEMBERED);
         }
     }
@@ -208,10 +213,16 @@ mod tests {
     #[test]
     fn a_missing_file_is_remembered_only_briefly_and_without_a_leader() {
         let (mut state, now) = (in_need(Need::Election), Instant::now());
-        state.note_missing(SEGMENT, now);
+        state.note_missing(SEGMENT, false, now);
         assert!(state.is_missing(SEGMENT, now) && !state.is_missing(SEGMENT, now + REMEMBERED));
         state.steer(Need::Stream(leader()), PATIENCE, Some(7), false);
-        state.note_missing(SEGMENT, now);
+        state.note_missing(SEGMENT, false, now);
         assert!(!state.is_missing(SEGMENT, now));
+        let history = "00000002.history";
+        state.note_missing(history, true, now);
+        assert!(!state.is_missing(history, now));
+        state.steer(Need::Failover, PATIENCE, Some(7), false);
+        state.note_missing(SEGMENT, true, now);
+        assert!(state.is_missing(history, now) && !state.is_missing(SEGMENT, now));
     }
 }

@@ -84,7 +84,7 @@ async fn follow(ctx: PgContext, mut stream: UnixStream) -> io::Result<()> {
         if let Some(report) = report {
             state.send_modify(|state| match report {
                 FOUND => state.note_found(name),
-                ABSENT if is_leaderless => state.note_missing(name, Instant::now()),
+                ABSENT => state.note_missing(name, !is_leaderless, Instant::now()),
                 _ => {}
             });
             return Ok(());
@@ -102,11 +102,14 @@ async fn follow(ctx: PgContext, mut stream: UnixStream) -> io::Result<()> {
     writer.write_u8(STOP).await
 }
 
-/// Whether `pg_wal` has this history file. PostgreSQL then uses that one.
+/// Whether `pg_wal` has this history file, which PostgreSQL then uses. The first timeline has none anywhere.
 async fn has_history(ctx: &PgContext, name: &str) -> bool {
     let (Some(timeline), dir) = (history::timeline_of(name), ctx.data_dir()) else {
         return false;
     };
+    if timeline == proto::wal::Timeline::FIRST {
+        return true;
+    }
     let local = disk::on_disk(move || history::of(&dir, timeline)).await;
     local
         .flatten()

@@ -77,7 +77,7 @@ async fn ask(job: &JobCx, restore: &str, name: &str) -> Result<Answer, JobError>
     });
     state.send_modify(|state| match answer {
         Answer::Found => {}
-        Answer::Missing => state.note_missing(name, Instant::now()),
+        Answer::Missing => state.note_missing(name, false, Instant::now()),
         Answer::Error | Answer::Unusable => {
             state.note_refusal(name, Instant::now());
         }

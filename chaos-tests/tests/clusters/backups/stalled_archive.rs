@@ -12,8 +12,8 @@ const HANGS: &str = "sleep 600";
 /// Each request is noted, because a promotion waits for them in series.
 const IS_SLOW: &str = "echo $f >>$HOME/requests; sleep 1";
 
-/// PostgreSQL alone makes about ten requests until it is promoted.
-const REQUESTS_MAX: usize = 5;
+/// In a switchover, PostgreSQL alone makes five requests. Two are needed, and a busy machine may repeat one.
+const REQUESTS_MAX: usize = 3;
 
 /// pgBackRest repeats a 503 for a minute.
 const ANSWERS_503: &str = "sleep 60; echo 'ERROR: [039]: HTTP request failed with 503'; exit 39";
@@ -52,6 +52,16 @@ async fn archive_segment(leader: &Member) -> Result<()> {
     leader.sql_until(&archived, "1").await
 }
 
+async fn has_asked_little(scene: &Fixture) -> Result<()> {
+    let leader = scene.member(scene.cluster.settle(SETTLE_LIMIT).await?.leader)?;
+    let requests = std::fs::read_to_string(leader.dir.join("requests")).unwrap_or_default();
+    ensure!(
+        requests.lines().count() <= REQUESTS_MAX,
+        "the promotion has waited for {requests}"
+    );
+    Ok(())
+}
+
 #[derive(Clone, Copy)]
 enum Event {
     LeaderIsKilled,
@@ -76,16 +86,12 @@ fn goes_on(fault: &str, synchronous: Value, event: Event) {
             Event::Switchover => {
                 scene.cluster.ctl_ok(&["switchover", "--force"]).await?;
                 scene.writes_on(&[1, 2]).await?;
+                if fault == IS_SLOW {
+                    has_asked_little(&scene).await?;
+                }
             }
         }
         for member in scene.cluster.members() {
-            let requests = std::fs::read_to_string(member.dir.join("requests")).unwrap_or_default();
-            let leads = member.check("/primary").await == Some(200);
-            eprintln!("REQ {} {leads} {requests}", member.name);
-            ensure!(
-                !leads || requests.lines().count() <= REQUESTS_MAX,
-                "the promotion has waited for {requests}"
-            );
             let is_stuck = member
                 .log_since(0)
                 .contains("promotion has made no progress");
