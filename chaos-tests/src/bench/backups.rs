@@ -35,7 +35,10 @@ pub(super) async fn measure(
         let builder = builder.clone().members(1).etcds(1);
         let cluster = backed_up_with(builder, &json!({"keep": 1})).await?;
         let member = cluster.member(0)?;
-        let file = member.data_dir().with_extension("garden/pgbackrest.conf");
+        let file = member
+            .data_dir()
+            .with_extension("garden")
+            .join("pgbackrest.conf");
         let bench = Bench {
             cluster: &cluster,
             member,
