@@ -96,7 +96,7 @@ impl Repository {
     }
 
     /// What the operator changes to move to another repository.
-    fn place(&self) -> String {
+    pub(super) fn place(&self) -> String {
         let endpoint = self.settings.s3.endpoint.as_deref().unwrap_or_default();
         format!("{} {} {endpoint}", self.location, self.stanza)
     }
@@ -218,15 +218,6 @@ impl<'a> Round<'a> {
             .standing(&self.note.scope, record, has_moved)
     }
 
-    fn elsewhere(&self) -> anyhow::Error {
-        anyhow!(
-            "{} on {} is not the repository that this cluster writes to: all members need the same one, so check that it \
-             is shared and mounted. If its content is lost, `gardenctl backup take-over` starts again",
-            self.repository.location,
-            self.ctx.config().name
-        )
-    }
-
     async fn follow(&mut self) -> Result<Access> {
         let is_standby_cluster = self.ctx.cluster().standby_cluster.is_some();
         let leader = self
@@ -238,7 +229,7 @@ impl<'a> Round<'a> {
             .and_then(|leader| leader.timeline)
             .or(self.note.followed);
         self.store(self.note.claim.clone()).await?;
-        self.repository.catalog(self.cancel).await?;
+        self.repository.info(self.cancel).await?;
         let record = self.repository.owner(self.cancel).await?;
         let (claim, config) = (self.note.claim.clone(), self.ctx.config());
         let is_local = config
@@ -249,9 +240,11 @@ impl<'a> Round<'a> {
         let is_claimed = claim.repository.is_some()
             && claim.repository == record.as_ref().map(|it| it.id.clone());
         match (self.standing(record.as_ref()), record) {
-            (Standing::Elsewhere, _) => Err(self.elsewhere()),
+            (Standing::Elsewhere, _) => Err(self.repository.elsewhere()),
             // Only this member's file has changed, so the leader will not follow.
-            _ if is_local && claim.repository.is_some() && !is_claimed => Err(self.elsewhere()),
+            _ if is_local && claim.repository.is_some() && !is_claimed => {
+                Err(self.repository.elsewhere())
+            }
             (Standing::Owner, _) if is_claimed => self.writes(claim).await,
             // The leader may be claiming the repository at this moment.
             (Standing::Reader, Some(record)) if is_standby_cluster || claim.reads.is_some() => {
@@ -276,11 +269,20 @@ impl<'a> Round<'a> {
         let (token, owner) =
             record.map_or(("", UNNAMED), |record| (&*record.token, &*record.scope));
         let mut claim = self.note.claim.clone();
+        let is_new = claim.reads.as_deref() != Some(token);
         (claim.inherits, claim.reads) = (None, Some(token.to_owned()));
         claim
             .repository
             .take_if(|id| record.is_none_or(|record| record.id != *id));
         self.store(claim).await?;
+        if is_new {
+            let location = &self.repository.location;
+            tracing::warn!(
+                owner,
+                "another cluster writes to {location}, so this one archives nothing"
+            );
+            wake_archiver(self.ctx).await;
+        }
         Ok(Access::Reads {
             owner: owner.to_owned(),
         })
@@ -288,13 +290,13 @@ impl<'a> Round<'a> {
 
     async fn lead(&mut self, asked: bool) -> Result<Access> {
         let primary = primary(self.ctx).await?;
-        let catalog = self.repository.catalog(self.cancel).await?;
+        let catalog = self.repository.info(self.cancel).await?;
         let (record, directory) = self.repository.record(self.cancel).await?.unzip();
         let writer = record.as_ref().map_or("", |record| &record.token);
         let takes_over = asked || self.note.claim.inherits.as_deref() == Some(writer);
         let standing = self.standing(record.as_ref());
         if standing == Standing::Elsewhere && !asked {
-            return Err(self.elsewhere());
+            return Err(self.repository.elsewhere());
         }
         // A copy that was upgraded has another system identifier.
         let is_known_reader =
@@ -426,8 +428,7 @@ impl<'a> Round<'a> {
         };
         let access = self.writes(claim).await?;
         if was_closed {
-            // After three failures the archiver sleeps for a minute, unless another segment is finished.
-            let _ = query(self.ctx, "SELECT pg_catalog.pg_switch_wal()::text").await;
+            wake_archiver(self.ctx).await;
         }
         Ok(access)
     }
@@ -554,6 +555,12 @@ async fn query(ctx: &PgContext, sql: &str) -> Result<String> {
     tokio::time::timeout(LIMIT, query)
         .await
         .context("PostgreSQL does not respond")?
+}
+
+/// After three failures the archiver sleeps for a minute, unless another segment is finished. That needs a record in it.
+async fn wake_archiver(ctx: &PgContext) {
+    let switch = "SELECT pg_catalog.pg_create_restore_point('garden-agent')::text, pg_catalog.pg_switch_wal()";
+    let _ = query(ctx, switch).await;
 }
 
 /// Fails on a standby.

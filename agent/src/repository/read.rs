@@ -70,11 +70,35 @@ impl Repository {
         anyhow!("cannot read the repository {}: {error:#}", self.location)
     }
 
-    /// The backups and databases of the stanza; none if it does not exist.
+    /// The backups and databases of the stanza; none if it has never existed.
     ///
     /// # Errors
     /// When the repository cannot be read.
     pub async fn catalog(&self, cancel: &CancellationToken) -> Result<Catalog> {
+        let catalog = self.info(cancel).await?;
+        if catalog.databases.is_empty() {
+            let home = self.home.clone();
+            let note = blocking(move || notes::note(&home)).await?;
+            if note
+                .is_some_and(|note| note.claim.repository.is_some() && note.place == self.place())
+            {
+                return Err(self.elsewhere());
+            }
+        }
+        Ok(catalog)
+    }
+
+    /// The error for a place that lacks what the cluster has written.
+    pub(super) fn elsewhere(&self) -> anyhow::Error {
+        anyhow!(
+            "{} is not the repository that this cluster writes to: all members need the same one, so check that it is \
+             shared and mounted. If its content is lost, `gardenctl backup take-over` starts again",
+            self.location
+        )
+    }
+
+    /// [`Self::catalog`], which is empty for an unmounted directory, too.
+    pub(super) async fn info(&self, cancel: &CancellationToken) -> Result<Catalog> {
         let read = async {
             let call = self.request(&["info", "--output=json"]).await?;
             let json = call.text(cancel).await?.unwrap_or_default();

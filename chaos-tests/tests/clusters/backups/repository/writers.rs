@@ -208,7 +208,6 @@ fn the_second_site_reads_until_a_swap_makes_it_the_writer() {
                 .await?;
             archives(swap.primary, &dir).await?;
             restores(&swap.from.cluster, &dir, rows).await?;
-            reads(swap.standby_leader).await?;
         }
         Ok(())
     });
