@@ -249,7 +249,7 @@ fn prepare(binaries: Binaries, ports: Ports) -> Result<Cluster> {
             "postgresql": {
                 // Longer than the test keeps a server in any one state.
                 "pg_ctl_timeout": 300,
-                "recovery_conf": {"restore_command": HANG},
+                "recovery_conf": {"restore_command": without_limit(HANG)},
             },
         });
     });
@@ -269,7 +269,15 @@ fn prepare(binaries: Binaries, ports: Ports) -> Result<Cluster> {
 
 /// The `restore_command` of all members. It never finds a file. While the file [`hang_file`] exists, it hangs, so that
 /// a server that is starting does not accept connections yet.
-const HANG: &str = "while [ -e ../hang ]; do sleep 0.2; done; exit 1";
+const HANG: &str = "while [ -e ../hang ]; do sleep 0.2; done";
+
+/// A `restore_command` that runs `script` and finds no file. It freezes garden-agent's wrapper meanwhile, which would
+/// otherwise end the hang that a comparison needs.
+fn without_limit(script: &str) -> String {
+    format!(
+        "grep -qa fetch-wal /proc/$PPID/cmdline && kill -STOP $PPID; {script}; kill -CONT $PPID; exit 1"
+    )
+}
 
 /// The file that makes a member's server hang while it starts. PostgreSQL runs the command in its data directory.
 pub fn hang_file(member: &Member) -> std::path::PathBuf {

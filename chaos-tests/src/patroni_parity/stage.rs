@@ -40,7 +40,7 @@ const EVENTS: [&str; 5] = [
     "on_role_change",
 ];
 const RESTORE: &str =
-    "if [ -e ../dead ]; then sleep 60; fi; while [ -e global/stuck ]; do sleep 0.2; done; exit 1";
+    "if [ -e ../dead ]; then sleep 60; fi; while [ -e global/stuck ]; do sleep 0.2; done";
 
 /// A running cluster with a client that writes all the time.
 #[derive(Debug)]
@@ -71,7 +71,7 @@ impl Stage {
             settings.synchronous_mode = Value::Bool(false);
             settings.dynamic = json!({"check_timeline": true, "failsafe_mode": false});
             settings.local = json!({"postgresql": {
-                "recovery_conf": {"restore_command": RESTORE},
+                "recovery_conf": {"restore_command": super::without_limit(RESTORE)},
             }});
         });
         let cluster = builder.prepare()?;

@@ -47,6 +47,10 @@ fn why(item: &str, theirs: &str, ours: &str) -> Option<&'static str> {
     let fits = |(what, a, b, _): &&Meant| {
         *what == item && (*a == "*" || *a == theirs) && (*b == "*" || *b == ours)
     };
+    let wrapped = format!("file=%f command='{}'; ", theirs.replace('\'', r"'\''"));
+    if item == "restore_command" && ours.starts_with(&wrapped) {
+        return Some("a standby runs the same command with a time limit");
+    }
     EXPLAINED.iter().find(fits).map(|(.., why)| *why)
 }
 
@@ -99,6 +103,9 @@ fn called_otherwise(
     }
     if call.contains("garden.history") && ours == "called" {
         return Some("the agent looks whether the archive has a timeline that no leader had");
+    }
+    if call.contains("RECOVERYHISTORY") && ours == "-" {
+        return Some("a promotion does not wait for history files that are known");
     }
     let same = SAME_WORDS.iter().find(|(one, other, _)| {
         let plain = |call: &str| call.replace(one, other);
