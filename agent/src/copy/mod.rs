@@ -13,10 +13,11 @@ mod search;
 use crate::postgres::{PgContext, pgdata};
 use crate::recovery::{self, PORT, Private, Programs};
 use anyhow::{Error, Result, anyhow, bail};
-use garden_config::AgentConfig;
 use garden_config::layout::beside;
 use garden_report::copy::{DumpRequest, Request, Stage, Status, Table};
 use jiff::Timestamp;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use proto::dcs::ClusterView;
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -209,13 +210,19 @@ fn directory(data_dir: &Path) -> PathBuf {
     beside(data_dir, "copy")
 }
 
-/// Removes the copy of an earlier agent, in the background.
-pub fn remove_leftover(config: AgentConfig) {
-    let ctx = PgContext::new(
-        watch::channel(Arc::new(config)).1,
-        watch::channel(Arc::default()).1,
-    );
-    let runtime = tokio::runtime::Handle::current();
+/// Stops the server of this agent's copy, whose disk nobody would watch after the agent's exit.
+pub fn stop_server(data_dir: &Path) {
+    if DIRECTORY.try_lock().is_err()
+        && let Some(pid) = pgdata::running_postmaster(&make::data_dir(&directory(data_dir)))
+    {
+        // An error means that the process has just ended.
+        let _ = kill(Pid::from_raw(pid), Signal::SIGQUIT);
+    }
+}
+
+/// Removes the copy of an earlier agent, in the background. The caller must know that this agent is the only one.
+pub fn remove_leftover(ctx: &PgContext) {
+    let (ctx, runtime) = (ctx.clone(), tokio::runtime::Handle::current());
     // Taken now, so that no later request can come first.
     let Ok(turn) = DIRECTORY.try_lock() else {
         return;

@@ -91,7 +91,6 @@ pub async fn run(
     if !await_directory(&first.config.postgresql.data_dir).await? {
         return Ok(Ending::Exit(0));
     }
-    crate::copy::remove_leftover(first.config.clone());
     let state = crate::procedure::State::read(&first.config.postgresql.data_dir)?;
     match state.is_some_and(|state| state.parked) {
         true => super::parking::stay_parked(loader, first).await,

@@ -3,7 +3,7 @@
 use super::{builder, copy, copy_dir, digest, has_no_copy, in_copy, refused};
 use anyhow::{Context, Result, ensure};
 use chaos_tests::backups::{LIMIT, backed_up, files, repository};
-use chaos_tests::procedures::whole;
+use chaos_tests::procedures::{shell, whole};
 use chaos_tests::{Cluster, Member, cluster_test, disks, http, process, wait};
 use nix::sys::signal::Signal;
 
@@ -87,7 +87,7 @@ fn an_open_copy_replaces_nothing_and_blocks_nothing() {
 }
 
 #[test]
-fn a_copy_is_removed_on_request_and_after_its_agent_was_killed() {
+fn a_copy_ends_on_request_and_with_its_agent() {
     cluster_test("copy_removed", async {
         let cluster = backed_up(builder(2)?).await?;
         let member = standby(&cluster).await?;
@@ -101,7 +101,20 @@ fn a_copy_is_removed_on_request_and_after_its_agent_was_killed() {
         member.signal_agent(Signal::SIGKILL)?;
         ensure!(member.wait_agent(LIMIT) && copy_dir(member).exists());
         member.start()?;
-        disappears(&cluster, pid).await
+        disappears(&cluster, pid).await?;
+
+        let member = standby(&cluster).await?;
+        copy(&cluster, &["--to", "latest"]).await?;
+        let pid = postmaster(member)?;
+        let (agent, config) = (cluster.binaries().agent.display(), member.config.display());
+        ensure!(shell(member, &format!("{agent} {config}")).is_err());
+        ensure!(process::alive(pid), "a second agent has removed the copy");
+        member.stop_agent()?;
+        wait::until("the end of the copy's server", LIMIT, || async {
+            let has_ended = !process::alive(pid);
+            has_ended.then_some(()).ok_or("it runs".to_owned())
+        })
+        .await
     });
 }
 
