@@ -2,7 +2,7 @@
 //! keys, the JSON schema, the reference page and the type checks are derived from this table. The `garden` sections are
 //! declared in [`proto::config::garden`].
 
-use super::backup;
+use super::backup_keys;
 use super::forms::Form;
 use proto::config::garden::{GardenConfig, Kind, NativeConfig, PROFILES, Setting};
 use std::sync::LazyLock;
@@ -341,9 +341,9 @@ pub fn all() -> Vec<Described> {
     ));
     all.extend(below(
         "bootstrap.dcs.garden.backup",
-        backup::SHARED.iter().copied(),
+        backup_keys::SHARED.iter().copied(),
     ));
-    let local = backup::SHARED.iter().chain(backup::LOCAL);
+    let local = backup_keys::SHARED.iter().chain(backup_keys::LOCAL);
     all.extend(below("garden.backup", local.copied()));
     for role in ROLES {
         let section = format!("postgresql.authentication.{role}");

@@ -1,6 +1,7 @@
 //! Text that must never be printed.
 
 use std::fmt;
+use std::path::Path;
 
 /// A password. Not shown by `Debug`; there is no `Display` and no `Serialize`.
 #[derive(Clone, PartialEq, Eq, Default)]
@@ -21,5 +22,21 @@ impl Secret {
 impl fmt::Debug for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Secret(…)")
+    }
+}
+
+/// The only line of the file, without its line ending. The error completes a sentence about the file.
+pub(crate) fn only_line(path: &Path) -> Result<String, String> {
+    let unreadable = |error| format!("cannot be read: {error}");
+    // Opening a FIFO would block the agent.
+    if !path.metadata().map_err(unreadable)?.is_file() {
+        return Err("is no regular file".into());
+    }
+    let text = std::fs::read_to_string(path).map_err(unreadable)?;
+    let line = text.trim_start_matches('\u{feff}');
+    match line.trim_end_matches(['\r', '\n']) {
+        "" => Err("is empty".into()),
+        line if line.contains(['\r', '\n', '\0']) => Err("is not one line of text".into()),
+        line => Ok(line.to_owned()),
     }
 }

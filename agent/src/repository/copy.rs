@@ -141,7 +141,9 @@ impl Repository {
             std::thread::sleep(ROOM_EVERY);
             for entry in fs::read_dir(backups)? {
                 let path = entry?.path();
-                let is_begun = path.join("backup.manifest.copy").exists() && !path.is_symlink();
+                let name = path.file_name().unwrap_or_default().to_string_lossy();
+                let is_begun =
+                    name.starts_with(|c: char| c.is_ascii_digit()) && name.get(15..16) == Some("F");
                 if is_begun && !path.join("backup.manifest").try_exists()? {
                     fs::remove_dir_all(path)?;
                 }

@@ -3,10 +3,8 @@
 //! A mistake here never keeps the agent from starting, and is never replaced by a default, which could expire backups
 //! or leave them unencrypted. It becomes [`Backup::problem`], and the repository is not used until it is corrected.
 
-mod keys;
 mod syntax;
 
-pub(crate) use keys::{LOCAL, SHARED};
 pub use syntax::{Keep, Location, Syntax};
 
 use crate::secret::Secret;
@@ -98,7 +96,7 @@ impl SecretSource {
     pub fn read(&self) -> Result<Secret, String> {
         match self {
             Self::Text(secret) => Ok(secret.clone()),
-            Self::File(path) => crate::source::only_line(path)
+            Self::File(path) => crate::secret::only_line(path)
                 .map(Secret::new)
                 .map_err(|why| format!("{} {why}", path.display())),
         }

@@ -1,7 +1,8 @@
 //! Reads `garden.backup`, key by key: a variable wins over the file, and the file over the dynamic configuration.
 
 use super::read::Section;
-use crate::backup::{Backup, LOCAL, Location, S3, SHARED, SecretSource, Syntax};
+use crate::backup::{Backup, Location, S3, SecretSource, Syntax};
+use crate::backup_keys::{LOCAL, SHARED};
 use crate::env::GardenVariables;
 use crate::secret::Secret;
 use crate::value::{parse_bool, python_text};

@@ -2,8 +2,6 @@
 
 mod password_files;
 
-pub(crate) use password_files::only_line;
-
 use super::env::{self, Captured};
 use super::error::ConfigError;
 use super::local::LocalConfig;

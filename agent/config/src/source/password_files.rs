@@ -2,6 +2,7 @@
 
 use crate::env::{self, Captured};
 use crate::error::ConfigError;
+use crate::secret::only_line;
 use crate::{keys, value};
 use serde_json::{Map, Value};
 use std::path::Path;
@@ -107,21 +108,5 @@ fn wrong(origin: &str, key: &str, expected: String) -> ConfigError {
         origin: origin.to_owned(),
         key: key.to_owned(),
         expected,
-    }
-}
-
-/// The only line of the file, without its line ending. The error completes a sentence about the file.
-pub(crate) fn only_line(path: &Path) -> Result<String, String> {
-    let unreadable = |error| format!("cannot be read: {error}");
-    // Opening a FIFO would block the agent.
-    if !path.metadata().map_err(unreadable)?.is_file() {
-        return Err("is no regular file".into());
-    }
-    let text = std::fs::read_to_string(path).map_err(unreadable)?;
-    let line = text.trim_start_matches('\u{feff}');
-    match line.trim_end_matches(['\r', '\n']) {
-        "" => Err("is empty".into()),
-        line if line.contains(['\r', '\n', '\0']) => Err("is not one line of text".into()),
-        line => Ok(line.to_owned()),
     }
 }

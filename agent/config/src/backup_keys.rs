@@ -1,6 +1,6 @@
 //! The keys below `garden.backup`.
 
-use super::Syntax::{Keep, Line, Location, Schedule, Size, Stanza};
+use crate::backup::Syntax::{Keep, Line, Location, Schedule, Size, Stanza};
 use crate::forms::Form::{Flag, Mapping, Parsed, Section, Word};
 use crate::keys::{Key, key};
 
@@ -16,7 +16,7 @@ pub(crate) const SHARED: &[Key] = &[
     key("wal_limit", Parsed(Size), "", "Unarchived WAL above this size, such as 16GB, is dropped, which leaves a gap in the archive. By default none is dropped."),
     key("check", Flag, "true", "Report missing, old and unproved backups."),
     key("s3", Section, "", "How to reach a repository in S3."),
-    key("s3.endpoint", Parsed(Line), "Amazon's", "The server, as host or host:port. It must speak HTTPS."),
+    key("s3.endpoint", Parsed(Line), "", "The server, as host or host:port. It must speak HTTPS. The default is Amazon's."),
     key("s3.region", Parsed(Line), "us-east-1", "The region of the bucket."),
     key("s3.uri_style", Word(&["host", "path"]), "", "Whether the bucket is part of the host name or of the path. The default is path if endpoint is set."),
     key("s3.ca_file", Parsed(Line), "", "File with the CAs that sign the server's certificate."),
