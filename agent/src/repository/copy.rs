@@ -144,7 +144,8 @@ impl Repository {
                 let name = path.file_name().unwrap_or_default().to_string_lossy();
                 let is_begun =
                     name.starts_with(|c: char| c.is_ascii_digit()) && name.get(15..16) == Some("F");
-                if is_begun && !path.join("backup.manifest").try_exists()? {
+                let has = |file: &str| path.join(file).try_exists();
+                if is_begun && !has("backup.manifest")? && !has("backup.manifest.copy")? {
                     fs::remove_dir_all(path)?;
                 }
             }
