@@ -2,11 +2,12 @@
 
 use crate::process::{self, Launch, Process};
 use crate::steps::BOOTSTRAP_LIMIT;
-use crate::{Cluster, http, wait};
+use crate::{Cluster, wait};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -55,12 +56,12 @@ impl S3 {
         s3.spawn(Path::new(&weed), &s3.weed_arguments(), "weed.log")?;
         s3.spawn(&cluster.binaries().haproxy, "-db -f proxy.cfg", "proxy.log")?;
         wait::until("the bucket", BOOTSTRAP_LIMIT, || async {
-            let ready = async {
-                http::request(s3.first_port + 6, "GET", "/", None, REQUEST_LIMIT).await?;
+            let ready = || {
+                TcpStream::connect(("127.0.0.1", s3.first_port + 6))?;
                 s3.admin("show map faults")?;
-                s3.filer("POST", "/").await
+                s3.filer("POST", "/")
             };
-            ready.await.map_err(|error| format!("{error:#}"))
+            ready().map_err(|error| format!("{error:#}"))
         })
         .await?;
         Ok(s3)
@@ -113,14 +114,13 @@ impl S3 {
     ///
     /// # Errors
     /// When there is none.
-    pub async fn hide(&self, dir: &str, name: &str) -> Result<String> {
-        let page = self.filer("GET", &format!("{dir}/?limit=10000")).await?;
+    pub fn hide(&self, dir: &str, name: &str) -> Result<String> {
+        let page = self.filer("GET", &format!("{dir}/?limit=10000"))?;
         let (_, rest) = page
             .split_once(&format!("{dir}/{name}"))
             .with_context(|| format!("{dir} has no {name}"))?;
         let path = format!("{dir}/{name}{}", rest.split('"').next().unwrap_or_default());
-        self.filer("POST", &format!("/hidden?mv.from={BUCKET}{path}"))
-            .await?;
+        self.filer("POST", &format!("/hidden?mv.from={BUCKET}{path}"))?;
         Ok(path)
     }
 
@@ -128,16 +128,17 @@ impl S3 {
     ///
     /// # Errors
     /// When nothing is hidden.
-    pub async fn put_back(&self, path: &str) -> Result<()> {
+    pub fn put_back(&self, path: &str) -> Result<()> {
         let moved = format!("{path}?mv.from={BUCKET}/hidden");
-        self.filer("POST", &moved).await.map(drop)
+        self.filer("POST", &moved).map(drop)
     }
 
-    async fn filer(&self, method: &str, path: &str) -> Result<String> {
-        let (port, path) = (self.first_port + 4, format!("{BUCKET}{path}"));
-        let answer = http::request(port, method, &path, None, REQUEST_LIMIT).await?;
-        ensure!(answer.status < 300, "{method} {path}: {answer:?}");
-        Ok(answer.body)
+    /// Uses curl, because the harness's client waits for the server to close the connection.
+    fn filer(&self, method: &str, path: &str) -> Result<String> {
+        let url = format!("http://127.0.0.1:{}{BUCKET}{path}", self.first_port + 4);
+        let mut curl = Command::new("curl");
+        curl.args(["-fsS", "--noproxy", "*", "-m", "20", "-X", method, &url]);
+        Ok(String::from_utf8_lossy(&process::tool(curl, "")?).into_owned())
     }
 
     fn admin(&self, command: &str) -> Result<String> {

@@ -200,9 +200,9 @@ impl Scene {
             std::fs::read_to_string(version)?.trim(),
             self.segment.get(..16).context("a segment")?
         );
-        let hidden = self.s3.hide(&dir, &self.segment).await?;
+        let hidden = self.s3.hide(&dir, &self.segment)?;
         self.fails(kind, "gap").await?;
-        self.s3.put_back(&hidden).await
+        self.s3.put_back(&hidden)
     }
 }
 
