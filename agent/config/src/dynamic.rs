@@ -127,7 +127,7 @@ pub fn usable(
         key,
         expected: String::from("the value itself, not the *** that hides it"),
     }));
-    for key in crate::backup_keys::LOCAL {
+    for key in keys::BACKUP_LOCAL {
         let key = format!("garden.backup.{}", key.path);
         let parts: Vec<&str> = key.split('.').collect();
         if at(&usable, &parts).is_some_and(|value| !value.is_null()) {

@@ -2,7 +2,7 @@
 //! keys, the JSON schema, the reference page and the type checks are derived from this table. The `garden` sections are
 //! declared in [`proto::config::garden`].
 
-use super::backup_keys;
+use super::backup::Syntax;
 use super::forms::Form;
 use proto::config::garden::{GardenConfig, Kind, NativeConfig, PROFILES, Setting};
 use std::sync::LazyLock;
@@ -45,7 +45,7 @@ pub(crate) const fn key(
 }
 
 use Form::{
-    Amount, Flag, FlagOrWord, LogFormat, Mapping, Mappings, Number, Options, Section,
+    Amount, Flag, FlagOrWord, LogFormat, Mapping, Mappings, Number, Options, Parsed, Section,
     SectionWithMethods, Text, TextOrTexts, Texts, Whole, Word,
 };
 
@@ -265,6 +265,36 @@ pub const KEYS: &[Key] = &[
     key("garden.backup", Section, "", "Backups, their repository and trial restores."),
 ];
 
+/// The keys below `garden.backup` that may be in the dynamic configuration and in a member's file.
+#[rustfmt::skip]
+pub(crate) const BACKUP: &[Key] = &[
+    key("repository", Parsed(Syntax::Location), "", "Where backups and WAL are kept: a directory that all members share, or s3://bucket/path. Switches backups on."),
+    key("stanza", Parsed(Syntax::Stanza), "scope", "Name of the cluster in the repository."),
+    key("full", Parsed(Syntax::Schedule), "sun 02:00", "When full backups are made, in UTC: such as daily 02:00, mon,thu 02:00, monthly 2 03:30, weekly or off."),
+    key("incremental", Parsed(Syntax::Schedule), "daily 02:00", "When the changes since the last full backup are saved."),
+    key("verify", Parsed(Syntax::Schedule), "weekly", "When a trial restore runs."),
+    key("keep", Parsed(Syntax::Keep), "14d", "How far back a restore can go, in days or weeks (14d, 4w), or the number of full backups to keep."),
+    key("wal_limit", Parsed(Syntax::Size), "", "Unarchived WAL above this size, such as 16GB, is dropped, which leaves a gap in the archive. By default none is dropped."),
+    key("check", Flag, "true", "Report missing, old and unproved backups."),
+    key("s3", Section, "", "How to reach a repository in S3."),
+    key("s3.endpoint", Parsed(Syntax::Line), "", "The server, as host or host:port. It must speak HTTPS. The default is Amazon's."),
+    key("s3.region", Parsed(Syntax::Line), "us-east-1", "The region of the bucket."),
+    key("s3.uri_style", Word(&["host", "path"]), "", "Whether the bucket is part of the host name or of the path. The default is path if endpoint is set."),
+    key("s3.ca_file", Parsed(Syntax::Line), "", "File with the CAs that sign the server's certificate."),
+];
+
+/// The keys below `garden.backup` that are refused in the dynamic configuration.
+#[rustfmt::skip]
+pub(crate) const BACKUP_LOCAL: &[Key] = &[
+    key("s3.key", Parsed(Syntax::Line), "", "The access key."),
+    key("s3.key_file", Parsed(Syntax::Line), "", "A file that contains the access key."),
+    key("s3.secret", Parsed(Syntax::Line), "", "The secret key."),
+    key("s3.secret_file", Parsed(Syntax::Line), "", "A file that contains the secret key."),
+    key("passphrase", Parsed(Syntax::Line), "", "Encrypts a new repository. It cannot be changed, and without it no backup can be restored."),
+    key("passphrase_file", Parsed(Syntax::Line), "", "A file that contains the passphrase."),
+    key("options", Mapping, "", "Further options of pgBackRest, such as process-max."),
+];
+
 /// Keys of one role of `postgresql.authentication`.
 #[rustfmt::skip]
 pub(crate) const ACCOUNT: &[Key] = &[
@@ -339,11 +369,8 @@ pub fn all() -> Vec<Described> {
         "garden.pooler_authentication",
         ACCOUNT.iter().copied(),
     ));
-    all.extend(below(
-        "bootstrap.dcs.garden.backup",
-        backup_keys::SHARED.iter().copied(),
-    ));
-    let local = backup_keys::SHARED.iter().chain(backup_keys::LOCAL);
+    all.extend(below("bootstrap.dcs.garden.backup", BACKUP.iter().copied()));
+    let local = BACKUP.iter().chain(BACKUP_LOCAL);
     all.extend(below("garden.backup", local.copied()));
     for role in ROLES {
         let section = format!("postgresql.authentication.{role}");

@@ -12,7 +12,6 @@
 
 pub mod accepted;
 pub mod backup;
-mod backup_keys;
 pub mod cache;
 pub mod characters;
 pub mod dynamic;

@@ -2,7 +2,6 @@
 
 use super::read::Section;
 use crate::backup::{Backup, Location, S3, SecretSource, Syntax};
-use crate::backup_keys::{LOCAL, SHARED};
 use crate::env::GardenVariables;
 use crate::secret::Secret;
 use crate::value::{parse_bool, python_text};
@@ -104,7 +103,11 @@ impl Given {
                 }
             }
         }
-        for key in SHARED.iter().chain(LOCAL).filter(|key| key.path != "s3") {
+        for key in keys::BACKUP
+            .iter()
+            .chain(keys::BACKUP_LOCAL)
+            .filter(|key| key.path != "s3")
+        {
             let dotted = format!("garden.backup.{}", key.path);
             let path = Vec::from_iter(dotted.split('.'));
             let variable = dotted.replace('.', "_").to_uppercase();

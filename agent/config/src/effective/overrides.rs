@@ -38,10 +38,7 @@ fn settings(document: &Map<String, Value>) -> BTreeMap<String, Value> {
             found.insert(format!("postgresql.{key}"), value.clone());
         }
     }
-    for key in crate::backup_keys::SHARED
-        .iter()
-        .filter(|key| key.path != "s3")
-    {
+    for key in crate::keys::BACKUP.iter().filter(|key| key.path != "s3") {
         let dotted = format!("garden.backup.{}", key.path);
         let value = crate::dynamic::at(document, &Vec::from_iter(dotted.split('.')));
         if let Some(value) = value.filter(|value| !value.is_null() && **value != "") {

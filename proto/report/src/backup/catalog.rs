@@ -91,7 +91,8 @@ impl Catalog {
     /// # Errors
     /// pgBackRest's own message if it could not read the repository, which its exit status does not show.
     pub fn parse(json: &str) -> Result<Self, String> {
-        let [stanza]: [Stanza; 1] = serde_json::from_str(json)
+        // A message may quote what a wrong passphrase has decrypted, without escaping it.
+        let [stanza]: [Stanza; 1] = serde_json::from_str(&json.replace(char::is_control, " "))
             .map_err(|error| format!("the output of pgbackrest info is not understood: {error}"))?;
         for status in stanza.repo.iter().map(|repo| &repo.status) {
             if !READABLE.contains(&status.code) {
@@ -282,7 +283,10 @@ mod tests {
     #[test]
     fn an_unreadable_repository_is_not_an_empty_one() {
         let info = |code: u32| {
-            let repo = format!(r#"{{"status":{{"code":{code},"message":"no access"}}}}"#);
+            let repo = format!(
+                r#"{{"status":{{"code":{code},"message":"no{}access"}}}}"#,
+                '\u{1}'
+            );
             Catalog::parse(&format!(
                 r#"[{{"archive":[],"backup":[],"db":[],"repo":[{repo}]}}]"#
             ))
