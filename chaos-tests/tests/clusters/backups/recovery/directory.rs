@@ -51,6 +51,7 @@ fn a_repository_without_a_record_is_followed_only_where_it_is_unambiguous() {
         ensure!(printed.contains("All checksums are right"), "{printed}");
         gives(&cluster, &format!("{from} --to '{abandoned}'"), "1,2")?;
 
+        let own = cluster.look().await.map_err(anyhow::Error::msg)?.timeline;
         stray(&cluster).await?;
         order(leader, 4).await?;
         archive(leader).await?;
@@ -61,14 +62,14 @@ fn a_repository_without_a_record_is_followed_only_where_it_is_unambiguous() {
                 "Name one of its timelines with --timeline",
             )?;
             ensure!(!leader.dir.join("copy").exists());
-            gives(&cluster, &format!("{source} --timeline 2"), "1,3,4")?;
+            gives(&cluster, &format!("{source} --timeline {own}"), "1,3,4")?;
         }
         order(leader, 5).await?;
         lose(&cluster, &archive(leader).await?)?;
         order(leader, 6).await?;
         archive(leader).await?;
         for source in [from.as_str(), ""] {
-            fails(&cluster, &format!("{source} --timeline 2"), "has a gap")?;
+            fails(&cluster, &format!("{source} --timeline {own}"), "has a gap")?;
         }
         Ok(())
     });
@@ -91,8 +92,9 @@ fn a_copy_stays_out_of_the_live_tablespaces_and_of_other_data() {
         create("fast").await?;
         back_up(&cluster, Setup::Agents).await?;
         let time = order(leader, 1).await?;
-        create("slow").await?;
+        // Recovery stops only at a commit.
         order(leader, 2).await?;
+        create("slow").await?;
         leader.sql("CHECKPOINT").await?;
         archive(leader).await?;
         let files = || {
