@@ -114,6 +114,22 @@ fn check_refusals(staging: &Staging<'_>) -> Result<()> {
     Ok(())
 }
 
+fn check_old_passwords(staging: &Staging<'_>) -> Result<()> {
+    for login in [
+        ("postgres", SUPERUSER_PASSWORD),
+        ("app", "app-secret"),
+        ("replicator", "replicator-secret"),
+        ("rewind_user", "rewind-secret"),
+    ] {
+        let tried = format!("{:?}", staging.sql(login, "SELECT 1"));
+        ensure!(
+            tried.contains("password authentication failed"),
+            "{login:?}: {tried}"
+        );
+    }
+    Ok(())
+}
+
 #[test]
 fn a_staging_cluster_has_the_rows_and_nothing_else_of_production() {
     cluster_test("copy_staging", async {
@@ -157,18 +173,7 @@ fn a_staging_cluster_has_the_rows_and_nothing_else_of_production() {
         ensure!(staging.sql(own, &digest("orders"))? == masked);
         let remnants = staging.sql(own, REMNANTS)?;
         ensure!(remnants == "0|0|0|0|off||Asia/Tokyo", "{remnants}");
-        for login in [
-            ("postgres", SUPERUSER_PASSWORD),
-            ("app", "app-secret"),
-            ("replicator", "replicator-secret"),
-            ("rewind_user", "rewind-secret"),
-        ] {
-            let tried = format!("{:?}", staging.sql(login, "SELECT 1"));
-            ensure!(
-                tried.contains("password authentication failed"),
-                "{login:?}: {tried}"
-            );
-        }
+        check_old_passwords(&staging)?;
         staging.sql(
             own,
             "DELETE FROM orders; SELECT pg_switch_wal(); DROP SUBSCRIPTION feed; CHECKPOINT",
