@@ -101,9 +101,11 @@ async fn once(args: &Args) -> io::Result<(Answer, String)> {
     Ok((answer, format!("{message} ({status})")))
 }
 
-/// The output in one line, from its first error on. pgBackRest follows an error with the request's headers.
+/// The output in one line, from its first error on. pgBackRest has the cause in a warning before its error, and
+/// follows it with the request's headers.
 fn message(output: &str) -> String {
-    let first = output.lines().position(|line| line.contains("ERROR"));
+    let is_error = |line: &str| line.contains("ERROR") || line.contains("Error]");
+    let first = output.lines().position(is_error);
     let lines = output.lines().skip(first.unwrap_or(0)).map(str::trim);
     let lines = lines.take_while(|line| !line.starts_with("*** "));
     let lines: Vec<&str> = lines.filter(|line| !line.is_empty()).collect();
@@ -160,6 +162,14 @@ mod tests {
         let script = "KEY=s3cr3t; echo \"ERROR: [039]: 429 for $KEY\"; exit 39";
         let message = "restore_command cannot fetch 00000002.history: ERROR: [039]: 429 for *** (exit status: 39)";
         assert_eq!(outcome(script, 4).await, (ABORT, Some(message.into())));
+    }
+
+    #[test]
+    fn pgbackrests_cause_is_taken_from_its_warning() {
+        let cause = "WARN: repo1: [ProtocolError] HTTP request failed with 429:";
+        let output =
+            format!("INFO: begin\n{cause}\n  *** Path/Query ***:\nERROR: [103]: no repository");
+        assert_eq!(message(&output), cause);
     }
 
     #[tokio::test]
