@@ -203,6 +203,26 @@ async fn without_etcd_only_requests_that_need_it_fail() {
     assert!(metrics.contains("patroni_failsafe_member{scope=\"garden\",name=\"gd-a\"} 1\n"));
 }
 
+/// This server has no task behind it, so an admitted request gets 503.
+#[tokio::test]
+async fn only_the_stored_state_of_backups_needs_no_password() {
+    let user = ("user".to_owned(), Secret::new("pass"));
+    let with_password = config(|c| c.restapi.authentication = Some(user));
+    let server = Server::start(with_password, RECORDS, leader).await;
+    for (method, target, without, with) in [
+        ("GET", "/backup", 200, 200),
+        ("GET", "/backup?fresh=1", 403, 503),
+        ("POST", "/backup", 401, 503),
+        ("POST", "/backup/verify", 401, 503),
+        ("POST", "/backup/take-over", 401, 503),
+    ] {
+        assert_eq!(server.code(method, target).await, without, "{target}");
+        let header = "Authorization: Basic dXNlcjpwYXNz\r\n";
+        let admitted = server.ask_with(method, target, header, None).await;
+        assert_eq!(admitted.code, with, "{target}");
+    }
+}
+
 #[tokio::test]
 async fn unsafe_requests_need_the_password() {
     let user = ("user".to_owned(), Secret::new("pass"));
