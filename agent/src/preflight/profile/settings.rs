@@ -107,6 +107,10 @@ pub(super) async fn read(
         if let Some(configured) = as_primary(pg, &name).filter(|_| !altered) {
             value = configured;
         }
+        // It contains this member's paths. The check of the backups compares the repositories.
+        if name == "archive_command" && crate::repository::is_gate(&value) {
+            value = String::from("archive-push");
+        }
         if is_text {
             value = digest(&value);
         }

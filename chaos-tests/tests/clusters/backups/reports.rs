@@ -139,10 +139,8 @@ fn one_setting_and_two_commands_lead_to_a_proved_backup() {
             listed[0]["Kind"] == "full" && listed[1]["Kind"] == "incremental",
             "{listed}"
         );
-        println!(
-            "{}",
-            reports(&cluster, 0, &[("OK", "; last proved at 2")]).await?
-        );
+        let passed = [("OK", "; last proved at 2"), ("OK", "| next leader ")];
+        reports(&cluster, 0, &passed).await?;
         cluster.ctl_ok(&["backup", "list", "--check"]).await?;
         let mut metrics = String::new();
         for member in [leader, standby] {
