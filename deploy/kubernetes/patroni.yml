@@ -59,5 +59,16 @@ postgresql:
     tcp_keepalives_interval: 5
     tcp_keepalives_count: 3
 
+# Backups. Put the three files into the directory `passwords`, beside this file.
+#garden:
+#  backup:
+#    repository: s3://backups/garden
+#    s3:
+#      endpoint: s3.example.org
+#      region: eu-central
+#      key_file: /etc/gardenos/passwords/s3-key
+#      secret_file: /etc/gardenos/passwords/s3-secret
+#    passphrase_file: /etc/gardenos/passwords/backups
+
 watchdog:
   mode: "off"

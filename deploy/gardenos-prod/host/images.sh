@@ -62,8 +62,8 @@ step_images() {
         check_image "$name"
         say "$name $(docker image inspect -f '{{.Id}}' "$name" | cut -c 8-19)"
     done
-    docker run --rm --network none --entrypoint restic "$(setting POSTGRES_IMAGE)" version >/dev/null 2>&1 </dev/null ||
-        die "the image $(setting POSTGRES_IMAGE) is of an earlier version, and cannot back up uploaded files: send a new one with --images FILE, or use --build"
+    docker run --rm --network none --entrypoint gardenctl "$(setting POSTGRES_IMAGE)" backup list --help >/dev/null 2>&1 </dev/null ||
+        die "the image $(setting POSTGRES_IMAGE) is of an earlier version, whose agent makes no backups: send a new one with --images FILE, or use --build"
     # These images are large, so pull them before the old database is locked.
     [ "$WITHOUT_SUPABASE" = yes ] || pull_supabase
     moving || return 0

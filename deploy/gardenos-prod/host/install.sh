@@ -23,7 +23,7 @@ install_files() {
     rm -f "$var/tree"
     install -d -m 755 "$base" "$base/deploy"
     # Files that the new version lacks must not be built. Cargo and BuildKit recognize a change by a file's time.
-    (cd "$base" && rm -rf "${sources[@]}" deploy/docker deploy/gardenos-prod/{host,postgres})
+    (cd "$base" && rm -rf "${sources[@]}" deploy/docker deploy/gardenos-prod/{host,postgres,scripts/drill.sh,systemd/gardenos-{backup@,restore-drill}*})
     received_archive | tar -C "$base" --touch -xf -
     sync -f "$base"
     echo "$sum" >"$var/tree"

@@ -34,7 +34,7 @@ step_recover() {
     # An interrupted attempt may have archived WAL already.
     new_repository
     logged "the database cannot be restored" "$stack/scripts/create-from-backup" --yes --from "$from"
-    docker logs "$(container postgres-1)" 2>&1 | sed -n 's/.*last completed transaction was at log time //p' | tail -n 1 >"$var/recovered-until"
+    docker logs "$(container postgres-1)" 2>&1 | sed -n 's/.*The last restored transaction is from \([0-9: .+-]*[0-9]\).*/\1/p' | tail -n 1 >"$var/recovered-until"
     logged "the bucket does not accept a new repository" "$stack/scripts/backup" check
     say "restored the database from $(setting BACKUP_S3_BUCKET)$from"
     started storage || return 0

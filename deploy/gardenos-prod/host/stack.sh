@@ -64,7 +64,7 @@ step_etcd() {
 step_nodes() {
     local existing=(--no-recreate)
     # A node would only log why it does not create the database.
-    if staged; then existing=() && logged "Compose cannot create the nodes" compose up --no-start --no-deps postgres-1 && repository_info '' >/dev/null; fi
+    if staged; then existing=() && logged "Compose cannot create the nodes" compose up --no-start --no-deps postgres-1 && repository_info >/dev/null; fi
     up "${existing[@]}" postgres-1 postgres-2 postgres-3
     until_true 180 "one leader, two standbys that stream" whole
     staged || "$stack/scripts/upgrade-nodes" 2>&1 </dev/null | sed 's/^==> //; s/^/    /'
@@ -180,13 +180,13 @@ step_verify() {
 }
 
 step_backups() {
-    "$stack/scripts/backup" full >"$var/pgbackrest.log" 2>&1 </dev/null || { tail -n 5 "$var/pgbackrest.log" >&2 && die "the first backup of the new cluster failed"; }
-    say "pgBackRest has a full backup"
+    "$stack/scripts/backup" full >"$var/backup.log" 2>&1 </dev/null || { tail -n 5 "$var/backup.log" >&2 && die "the first backup of the new cluster failed"; }
+    say "the repository has a full backup"
 }
 
 # ---- publishing --------------------------------------------------------------------------------------------
 
-timers=(gardenos-{backup@full,backup@diff,certificates,restore-drill,watch}.timer)
+timers=(gardenos-{certificates,files,watch}.timer)
 
 # works CONTAINER: a service without a health check only has to run, or to have ended without an error.
 works() {
@@ -231,9 +231,9 @@ step_publish() {
         cp "$stack"/systemd/* /etc/systemd/system/
         systemctl daemon-reload
         systemctl enable --now --quiet "${timers[@]}"
-        say "installed timers for backups, alerts, certificates and restore drills"
+        say "installed timers for alerts, certificates and the backup of the uploaded files"
     else
-        say "systemd is not available: schedule 'scripts/watch backup full' daily and 'scripts/watch' hourly another way"
+        say "systemd is not available: schedule 'scripts/watch backup-files due' and 'scripts/watch' hourly another way"
     fi
     start_other_services
     rm -f "$var/secrets.tar" "$var/recover-from"

@@ -4,7 +4,7 @@
 #   10-common.yml      this file
 #   20-node.yml        patroni-N-prod.yml: name and addresses
 #   30-parameters.yml  memory and connections, from scripts/compute-parameters
-#   40-backup.yml      pgBackRest, and the database of pg_cron, from scripts/configure
+#   35-backup.yml      the backups, and the database of pg_cron, from scripts/configure
 #   50-poolers.yml     PgBouncer, if its profile is selected, from scripts/configure
 #   90-secrets.yml     passwords, from scripts/configure
 #

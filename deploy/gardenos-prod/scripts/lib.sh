@@ -229,6 +229,22 @@ rest() {
     docker exec "$(container "postgres-$1")" curl -fsS --max-time 3 --cacert /etc/gardenos/certs/ca.crt "https://localhost:8008$2"
 }
 
+# backup_state EXPRESSION [ARGUMENT]: prints a Python expression of `state`, the leader's response to GET /backup.
+backup_state() {
+    local leads
+    wait_until 30 find_leader || no_leader
+    rest "${leads#postgres-}" /backup | /usr/bin/python3 -c "import json, sys; state, argument = json.load(sys.stdin), sys.argv[1]; print($1)" "${2:-}"
+}
+
+# reload_nodes: makes the running agents of this stack read their files again. See scripts/reload for the signal.
+reload_nodes() {
+    local name
+    command -v docker >/dev/null || return 0
+    for name in $(docker ps -q --filter 'name=^gardenos-postgres-[123]-prod$' --filter "label=com.docker.compose.project=$(setting COMPOSE_PROJECT_NAME)"); do
+        docker exec "$name" bash -c 'kill -HUP 1' </dev/null || warn "a node has not read its changed settings: run scripts/reload"
+    done
+}
+
 # whole: succeeds if there is one leader and two streaming standbys.
 whole() {
     local n

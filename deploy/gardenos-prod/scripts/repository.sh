@@ -14,67 +14,39 @@ beside_repository() {
         --volume "$stack/runtime/postgres-1:/etc/gardenos/agent:ro" --volume "$stack/certs/clients:/etc/gardenos/certs:ro" "$@"
 }
 
-# in_repository PATH ARGUMENT...: runs pgBackRest, with another repository unless PATH is empty.
+# repository_location [PATH]: prints the repository as the agents name it. PATH selects another one in the bucket.
+repository_location() {
+    local type bucket path
+    type=$(setting BACKUP_TYPE) bucket=$(setting BACKUP_S3_BUCKET) path=$(repository_path)
+    if [ "$type" = s3 ]; then echo "s3://$bucket${1:-$path}"; else echo "${1:-/var/lib/pgbackrest}"; fi
+}
+
+# in_repository COMMAND...: in a container of the nodes' image.
 in_repository() {
     local image
     image=$(setting POSTGRES_IMAGE)
-    beside_repository --rm --entrypoint '' "$image" "${pgbackrest[@]}" --log-level-console=error ${1:+"--repo1-path=$1"} "${@:2}" </dev/null
+    beside_repository --rm --entrypoint '' "$image" "$@" </dev/null
 }
 
-# repository_info PATH: prints pgBackRest's description as JSON. Exits if the repository cannot be read.
+# repository_info: prints pgBackRest's description as JSON. Exits if the repository cannot be read.
 repository_info() {
     local info
     # pgBackRest reports an error in the repository as status 99, and exits with 0.
-    if ! info=$(in_repository "$1" --output=json info) || [[ $info == *'"code":99'* ]]; then
+    if ! info=$(in_repository "${pgbackrest[@]}" --log-level-console=error --output=json info) || [[ $info == *'"code":99'* ]]; then
         die "the backup repository cannot be read: ${info##*\"message\":}"
     fi
     printf '%s\n' "$info"
 }
 
-# backups_before PATH SECOND: prints the last WAL file, the label, the last LSN and the end of each backup that had ended
-# before that second, oldest first.
-backups_before() {
-    local info
-    info=$(repository_info "$1") || return
-    { grep -oP '"(label|stop)":"?\K[^",}]+' <<<"$info" || true; } | paste -d ' ' - - - - | awk -v second="$2" '$4 < second'
+# end_bootstrap LEADER_CONTAINER: a cluster from a backup only reads the repository of the lost one, until it takes over.
+end_bootstrap() {
+    docker exec "$1" gardenctl backup take-over --force </dev/null || die "the new cluster cannot write to the repository; correct the cause, and run scripts/restore-cluster again"
+    rm "$stack"/runtime/postgres-[123]/50-restore.yml
 }
 
-# last_history PATH SECOND: prints the name of the highest history file that had been archived by then, and its path.
-last_history() {
-    in_repository "$1" repo-ls archive/gardenos --recurse --filter='\.history$' --output=json | tr '}' '\n' |
-        sed -n 's|.*"\([^"]*/\([0-9A-F]\{8\}\)\.history\)".*"time":\([0-9]*\).*|\2 \1 \3|p' |
-        awk -v second="$2" '$3 <= second {print $1, $2}' | LC_ALL=C sort | tail -n 1
-}
-
-lsn_number() { echo $(((16#${1%/*} << 32) + 16#${1#*/})); }
-
-# last_in_history HISTORY: reads backups, and prints the label of the last one that ended before its timeline was left.
-last_in_history() {
-    local file label end left found=''
-    while read -r file label end _; do
-        left=$(awk -v timeline=$((16#${file:0:8})) '$1 == timeline {print $2}' <<<"$1")
-        if [ -n "$left" ] && (($(lsn_number "$end") <= $(lsn_number "$left"))); then found=$label; fi
-    done
-    echo "$found" | grep .
-}
-
-# recovery_options PATH TIME: sets `recovery` to pgBackRest's options. An empty TIME is the end of the archive. After a
-# restore, the latest timeline lacks what was given up, so recovery follows the one that was in use at TIME. The last
-# backup before TIME may itself have been given up.
-recovery_options() {
-    local second=9999999999 backups newest last history label timeline=current
-    [ -z "$2" ] || second=$(TZ=UTC date -d "$2" +%s.%6N 2>/dev/null) || die "'$2' is not a time: write it as in '2026-11-25 04:05:06+00'"
-    backups=$(backups_before "$1" "${second%.*}") || exit
-    [ -n "$backups" ] || die "the repository has no backup${2:+ from before $2}: nothing was changed"
-    newest=${backups##*$'\n'}
-    last=$(last_history "$1" "${second%.*}") || die "the archive's timelines cannot be listed"
-    recovery=(${1:+"--repo1-path=$1"})
-    # A repository lacks the history files from before it was used.
-    if [ -n "$last" ] && ((16#${last:0:8} > 16#${newest:0:8})); then
-        timeline=$((16#${last:0:8}))
-        history=$(in_repository "$1" repo-get "archive/gardenos/${last#* }") || die "the history of timeline $timeline cannot be read"
-        label=$(last_in_history "$history" <<<"$backups") || die "no backup leads to timeline $timeline: choose a time before it began"
-        recovery+=("--set=$label")
-    fi
-    [ -z "$2" ] || recovery+=(--type=time "--target=$(date -u -d "@$second" '+%F %T.%6N+00')" "--target-timeline=$timeline" --target-action=promote)
+# recovery PATH TIME: sets `recover` to the command that recovers a copy. An empty TIME is the end of the archive.
+recovery() {
+    local location
+    location=$(repository_location "$1")
+    recover=(garden-agent recover /etc/gardenos/agent --into /var/lib/postgresql/data/copy --to "${2:-latest}" ${1:+--from "$location"})
 }

@@ -203,3 +203,37 @@ released_archives() {
     grep 'uploaded files' "$work/drill.log"
     in_backups 'rm -r uploads'
 }
+
+agents_do() { quietly docker exec gardenos-postgres-1-prod gardenctl backup "$@"; }
+
+# due_saves KINDS: what the timer's command adds to the backups of the files.
+due_saves() {
+    local added
+    "$stack/scripts/backup-files" info >"$work/files.before"
+    quietly "$stack/scripts/backup-files" due
+    added=$("$stack/scripts/backup-files" info | { grep -vxFf "$work/files.before" || true; } | cut -d - -f 2 | paste -sd ' ')
+    [ "$added" = "$1" ] || die "the timer saves '$added' instead of '$1'"
+}
+
+# The files are saved once after each backup of the agents, and are checked after a trial restore.
+files_follow_agents() {
+    supabase_up
+    in_storage "open('follows', 'w').write('the database')"
+    quietly "$stack/scripts/backup" full
+    due_saves ''
+    agents_do now
+    due_saves diff
+    agents_do now --full
+    agents_do now
+    due_saves full
+    due_saves ''
+    in_backups 'cp -a uploads intact; truncate -s -20 uploads/data/*/*'
+    agents_do verify
+    ! "$stack/scripts/backup-files" due >"$work/due.log" 2>&1 || die "a damaged backup of the files goes unnoticed"
+    in_backups 'rm -r uploads; mv intact uploads'
+    ! "$stack/scripts/backup-files" due 2>"$work/due.log" || die "a failed check is forgotten"
+    grep 'the last check' "$work/due.log"
+    quietly "$stack/scripts/backup-files" check
+    due_saves ''
+    in_storage "os.remove('follows')"
+}

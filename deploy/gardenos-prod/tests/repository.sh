@@ -86,14 +86,20 @@ alerts() {
     settings_are SMTP_HOST=127.0.0.1 "SMTP_PORT=$mail" SMTP_ADMIN_EMAIL=garden@example.org ALERT_EMAIL=owner@example.org "HEARTBEAT_URL=http://127.0.0.1:$heartbeat/beat"
     watch_sends 0 'a test of the alerts,/beat' --test
     watch_sends 0 '' backup full
+    agents_do verify
     watch_sends 0 /beat
     docker exec gardenos-postgres-1-prod chmod 500 /var/lib/pgbackrest/backup/gardenos
     watch_sends 1 'scripts/backup diff has failed' backup diff
+    watch_sends 1 'the agents report a problem with the backups'
     # Neither a second mail nor a heartbeat.
     watch_sends 1 ''
     docker exec gardenos-postgres-1-prod chmod 750 /var/lib/pgbackrest/backup/gardenos
     watch_sends 0 '' backup diff
     with_setting BACKUP_OVERDUE_HOURS 0 watch_sends 1 'no backup of the last 0 hours was found'
+    echo 0 >"$stack/runtime/files-saved"
+    rm "$stack/runtime/problems/overdue.mailed"
+    watch_sends 1 'the uploaded files have no backup of the last 26 hours'
+    watch_sends 0 '' backup-files due
     bash -c 'source "$0/scripts/lib.sh" && recovery_digest' "$stack" >"$stack/runtime/saved-secrets"
     with_setting BACKUP_S3_BUCKET another watch_sends 1 'the secrets that are saved for a recovery are out of date'
     watch_sends 0 /beat

@@ -46,6 +46,8 @@ mistakes_checks() {
     refused ALERT_EMAIL owner@example.org
     refused BACKUP_S3_PATH gardenos/
     refused BACKUP_OVERDUE_HOURS 1d
+    refused BACKUP_SCHEDULE_FULL 'sun 25:00'
+    refused BACKUP_RETENTION_FULL 0
     refused STORAGE_DELETE_AFTER_MINUTES 0
     refused PUBLIC_HOST https://crm.example.com
     warned SITE_URL localhost:3000

@@ -6,28 +6,12 @@ spec:
   template:
     spec:
       initContainers:
-      # Serves the data directory to the backup jobs, which find the primary themselves.
-      - name: pgbackrest
-        restartPolicy: Always
+      # An earlier agent would ignore garden.backup, and so stop archiving. This halts its rollout at the first pod.
+      - name: needs-a-new-image
         image: gardenos/postgres:15
         imagePullPolicy: Never
-        command:
-        - pgbackrest
-        - --config=/etc/gardenos/agent/pgbackrest.conf
-        - --tls-server-address=0.0.0.0
-        - --tls-server-ca-file=/etc/gardenos/certs/ca.crt
-        - --tls-server-cert-file=/etc/gardenos/certs/server.crt
-        - --tls-server-key-file=/etc/gardenos/certs/server.key
-        - --tls-server-auth=postgres-1=gardenos
-        - server
+        command: [gardenctl, backup, list, --help]
         securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
-        resources: {requests: {cpu: 10m, memory: 32Mi}}
-        volumeMounts:
-        - {name: data, mountPath: /var/lib/postgresql/data, readOnly: true}
-        - {name: config, mountPath: /etc/gardenos/agent}
-        - {name: certs, mountPath: /etc/gardenos/certs}
-        - {name: socket, mountPath: /var/run/postgresql}
-        - {name: tmp, mountPath: /tmp}
       containers:
       - name: postgres
         volumeMounts:

@@ -2,13 +2,10 @@
 # ../../gardenos-prod. Each node has the whole path of a request, so that none crosses a Service to a lost node.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
-resources: [../base, gateway.yaml, auth.yaml, rest.yaml, storage.yaml, meta.yaml, realtime.yaml, studio.yaml, jobs.yaml]
+resources: [../base, gateway.yaml, auth.yaml, rest.yaml, storage.yaml, meta.yaml, realtime.yaml, studio.yaml]
 components: [../pods]
 patches:
 - path: cluster.yaml
-- target: {kind: Service, name: "postgres-[123]"}
-  patch: |
-    - {op: add, path: /spec/ports/-, value: {name: pgbackrest, port: 8432}}
 - target: {kind: DaemonSet|Deployment}
   patch: |
     apiVersion: apps/v1
@@ -37,10 +34,3 @@ patches:
         imagePullPolicy: Never
         command: [sh, -c, "trap exit TERM; until curl -fsm 2 -o /dev/null http://haproxy:8405/writable; do sleep 1; done"]
         securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
-replacements:
-- source: {kind: CronJob, name: backup-full}
-  targets: [{select: {kind: CronJob, name: backup-full}, fieldPaths: [spec.jobTemplate.spec.template.spec.containers.0.command.1]}]
-- source: {kind: CronJob, name: backup-diff}
-  targets: [{select: {kind: CronJob, name: backup-diff}, fieldPaths: [spec.jobTemplate.spec.template.spec.containers.0.command.1]}]
-- source: {kind: CronJob, name: restore-drill}
-  targets: [{select: {kind: CronJob, name: restore-drill}, fieldPaths: [spec.jobTemplate.spec.template.spec.containers.0.command.1]}]

@@ -65,11 +65,6 @@ def problems():
     aliases = {alias["hostnames"][0]: alias["ip"] for alias in pods["gateway"]["hostAliases"]}
     if aliases != {name: service["clusterIP"] for name, service in services.items()}:
         yield "the names in the pods and the addresses of the Services differ"
-    for job in (item for item in objects if item["kind"] == "CronJob"):
-        minute, hour = job["spec"]["schedule"].split()[:2]
-        timer = job["metadata"]["name"].replace("backup-", "backup@")
-        if f" {hour:0>2}:{minute:0>2}:00" not in (stack / f"systemd/gardenos-{timer}.timer").read_text():
-            yield f"the job and the timer {timer} have different times"
 
 
 if wrong := sorted(problems()):

@@ -29,7 +29,7 @@ drift() {
     "$cache/kubernetes/bin/kubectl" kustomize "$project/deploy/kubernetes/gardenos" >"$work/overlay.yaml"
     /usr/bin/python3 "$project/deploy/kubernetes/tests/drift.py" "$project/deploy/gardenos-prod" <"$work/overlay.yaml"
     mkdir -p "$work/drifted"
-    cp -r "$project"/deploy/gardenos-prod/{scripts,haproxy,systemd} "$work/drifted"
+    cp -r "$project"/deploy/gardenos-prod/{scripts,haproxy} "$work/drifted"
     sed 's|/etc/gardenos/rest:ro|/etc/rest:ro|' "$project/deploy/gardenos-prod/docker-compose.yml" >"$work/drifted/docker-compose.yml"
     ! /usr/bin/python3 "$project/deploy/kubernetes/tests/drift.py" "$work/drifted" <"$work/overlay.yaml" 2>/dev/null || die "a changed mount is not noticed"
 }
@@ -274,7 +274,6 @@ gardenos_restore() {
     users check "$second" || die "data from before the target is missing"
     typed "$(block $page 'Restore to an earlier time' 2 | sed 's/exec -it/exec/; s/gardenctl restore .*/& --force/')"
     typed "$(block $page 'Backups')"
-    grep 'the backup is good' "$work/typed" | sed 's/^==>/    the drill:/' | grep . || die "the drill does not report its result"
 }
 
 # All volumes are lost. Applying the old manifests must not lead to an empty database, or to the data of the move.
