@@ -64,10 +64,10 @@ fn a_custom_method_does_not_take_an_error_of_the_archive_for_its_end() {
         archive(leader).await?;
         order(leader, 2).await?;
         let last = archive(leader).await?;
-        // pgBackRest names itself in the `restore_command` that it writes.
+        // pgBackRest names itself in the `restore_command` that it writes. PostgreSQL itself gets over a single error.
         let program = leader.dir.join("pgbackrest");
         let script = format!(
-            "#!/bin/sh\ncase \"$*\" in *{last}*) mkdir {0}.once && echo 'ERROR: [039]: HTTP request failed with 429' && exit 39; esac\n\
+            "#!/bin/sh\ncase \"$*\" in *{last}*) echo >>{0}.calls; test $(wc -l <{0}.calls) -le 4 && echo 'ERROR: [039]: HTTP request failed with 429' && exit 39; esac\n\
              exec pgbackrest \"$@\"\n",
             program.display()
         );
@@ -87,7 +87,7 @@ fn a_custom_method_does_not_take_an_error_of_the_archive_for_its_end() {
         begin_again(&cluster, json!({"method": "restore", "restore": method})).await?;
         let rows = whole(&cluster).await?.sql(ROWS).await?;
         ensure!(
-            leader.dir.join("pgbackrest.once").exists(),
+            leader.dir.join("pgbackrest.calls").exists(),
             "no error was injected"
         );
         ensure!(rows == "1,2", "the new primary has only {rows}");
