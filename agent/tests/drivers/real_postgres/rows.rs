@@ -266,7 +266,8 @@ fn keep_data_keeps_the_old_data_and_no_leader_works_without_a_leader() {
 }
 
 /// Before `pg_rewind` removes finished segments that were not archived yet, the agent archives them. If `pg_rewind`
-/// needs a segment that PostgreSQL has removed, it is fetched from the archive.
+/// needs a segment that PostgreSQL has removed, it is fetched from the archive. The command runs in the data directory,
+/// as `--pg1-path=$PWD` requires.
 #[test]
 fn wal_is_archived_before_a_rewind_and_restored_for_it() {
     as_postgres(async {
@@ -275,7 +276,7 @@ fn wal_is_archived_before_a_rewind_and_restored_for_it() {
         let extra = format!(
             "postgresql: {{parameters: {{archive_mode: 'on', \
              archive_command: 'test -f {1} && cp %p {0}/%f'}}, \
-             recovery_conf: {{restore_command: 'cp {0}/%f %p'}}}}",
+             recovery_conf: {{restore_command: 'test -e PG_VERSION && cp {0}/%f %p'}}}}",
             archive.display(),
             open.display()
         );

@@ -34,6 +34,16 @@ fn a_variable_wins_over_the_file_and_the_file_over_etcd() {
 }
 
 #[test]
+fn a_passphrase_that_the_bootstrap_leaves_out_does_not_lead_to_plain_backups() {
+    for key in ["passphrase", "passphrase_file"] {
+        let file = format!("bootstrap: {{dcs: {{garden: {{backup: {{{key}: /hush}}}}}}}}");
+        let found = backup(&file, &[], json!({"repository": "/a"}));
+        let found = found.problem.unwrap_or_default();
+        assert!(found.contains(key) && !found.contains("hush"), "{found}");
+    }
+}
+
+#[test]
 fn a_local_mistake_is_named_without_its_value() {
     for (section, problem) in [
         ("{keep: hush}", "garden.backup.keep: expected days"),

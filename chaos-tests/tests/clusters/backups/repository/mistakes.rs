@@ -185,6 +185,33 @@ fn wal_is_dropped_only_above_a_limit_and_a_backup_follows() {
 }
 
 #[test]
+fn the_limit_holds_while_pgbackrest_hangs() {
+    cluster_test("repository_hung", async {
+        let cluster = backups::backed_up_with(builder(1)?, &json!({"wal_limit": "64MB"})).await?;
+        let leader = whole(&cluster).await?;
+        // Nobody writes to the pipe, which is like a mount whose server is gone.
+        let info = format!("{}/archive/*/archive.info", repository(&cluster).display());
+        shell(
+            leader,
+            &format!("f=$(echo {info}) && mkfifo $f.new && mv $f.new $f"),
+        )?;
+        let switch = "SELECT pg_create_restore_point('test'), pg_switch_wal()";
+        leader.sql(switch).await?;
+        chaos_tests::wait::until("a hanging call", backups::LIMIT, || async {
+            let waits = "grep -qa 'archive-pus[h].pg_wal/' /proc/[0-9]*/cmdline";
+            shell(leader, waits).map_err(|error| error.to_string())
+        })
+        .await?;
+        for _ in 0..8 {
+            leader.sql(switch).await?;
+        }
+        state_until(leader, "a gap", |state| !state["gap"].is_null())
+            .await
+            .map(drop)
+    });
+}
+
+#[test]
 fn the_operators_commands_stay_in_force() {
     cluster_test("repository_own", async {
         let cluster = builder(1)?.start().await?;

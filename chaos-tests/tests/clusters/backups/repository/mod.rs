@@ -1,5 +1,6 @@
 //! The settings of `garden.backup`, the repositories that cannot be used, and which cluster writes.
 
+mod adoption;
 mod mistakes;
 mod quick;
 mod writers;
