@@ -87,6 +87,23 @@ fn an_open_copy_replaces_nothing_and_blocks_nothing() {
 }
 
 #[test]
+fn a_copy_with_other_options_is_not_taken_for_the_requested_one() {
+    cluster_test("copy_options", async {
+        let cluster = backed_up(builder(1)?).await?;
+        let leader = whole(&cluster).await?;
+        shell(leader, "sleep 1")?;
+        let time = leader.sql("SELECT now()").await?;
+        for option in ["--timeline=1", "--accept-short"] {
+            copy(&cluster, &["--to", &time, option]).await?;
+            refused(&cluster, &["--to", &time], "has a copy already").await?;
+            copy(&cluster, &["--to", &time, option]).await?;
+            copy(&cluster, &["--remove"]).await?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
 fn a_copy_ends_on_request_and_with_its_agent() {
     cluster_test("copy_removed", async {
         let cluster = backed_up(builder(2)?).await?;

@@ -1,9 +1,10 @@
 //! `garden-agent recover`.
 
 use super::{ROWS, Setup, archive, back_up, lose, order, repository, start, stray};
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use chaos_tests::procedures::{shell, whole};
-use chaos_tests::{Cluster, cluster_test};
+use chaos_tests::{Builder, Cluster, backups, cluster_test, disks};
+use serde_json::json;
 
 /// Recovers into a new directory `copy`, and returns the output, which has the rows.
 fn recover(cluster: &Cluster, options: &str) -> Result<String> {
@@ -71,6 +72,58 @@ fn a_repository_without_a_record_is_followed_only_where_it_is_unambiguous() {
         for source in [from.as_str(), ""] {
             fails(&cluster, &format!("{source} --timeline {own}"), "has a gap")?;
         }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_timeline_without_wal_does_not_give_the_data_that_it_has_replaced() {
+    cluster_test("recover_runs_on", async {
+        let cluster = start(Setup::Owner, 1).await?;
+        let leader = whole(&cluster).await?;
+        let from = format!("--from {} --stanza garden", repository(&cluster));
+        let early = order(leader, 1).await?;
+        order(leader, 2).await?;
+        cluster
+            .ctl_ok(&["restore", "--to", &early, "--force"])
+            .await?;
+        order(leader, 3).await?;
+        let last = archive(leader).await?;
+        lose(&cluster, &format!("{}*", last.get(..8).context("a name")?))?;
+        let own = cluster.look().await.map_err(anyhow::Error::msg)?.timeline;
+        let options = format!("{from} --timeline {own} --accept-short");
+        fails(&cluster, &options, "has run on in timeline 1")?;
+        gives(&cluster, &format!("{from} --timeline 1"), "1,2").map(drop)
+    });
+}
+
+/// The reserve of the data's disk is 256 MB.
+#[test]
+fn a_database_in_a_tablespace_is_recovered_and_needs_no_room_beside_the_data() {
+    disks::enter().expect("a mount namespace");
+    cluster_test("recover_elsewhere", async {
+        let builder = Builder::from_environment()?.quick().etcds(1).members(1);
+        let cluster = backups::backed_up_with(builder.disks(true), &json!({})).await?;
+        let leader = whole(&cluster).await?;
+        shell(leader, "mkdir big")?;
+        let place = leader.dir.join("big");
+        for sql in [
+            &format!("CREATE TABLESPACE big LOCATION '{}'", place.display()),
+            "CREATE DATABASE shop TABLESPACE big",
+            "CREATE TABLE orders TABLESPACE big AS SELECT 1 n",
+        ] {
+            leader.sql(sql).await?;
+        }
+        back_up(&cluster, Setup::Agents).await?;
+        let copied = gives(&cluster, "--check", "1");
+
+        let disk = leader.disk().context("no disk")?;
+        disks::fill(&disk, 280 << 20)?;
+        let (agent, config) = (cluster.binaries().agent.display(), leader.config.display());
+        let plan = format!("{agent} recover {config} --into disk/new --dry-run");
+        ensure!(shell(leader, &format!("! {plan}"))?.contains("lacks room"));
+        let planned = shell(leader, &format!("{plan} --bootstrap"));
+        ensure!(copied.is_ok() && planned.is_ok(), "{copied:?} {planned:?}");
         Ok(())
     });
 }

@@ -114,6 +114,23 @@ fn the_agents_backups_give_the_rows_of_each_time() {
     );
 }
 
+/// PostgreSQL lists the switchover in the restored timeline's history, although recovery has stopped before it.
+#[test]
+fn a_restore_to_before_a_switchover_abandons_all_that_lay_between() {
+    cluster_test("before_switchover", async {
+        let cluster = start(Setup::Agents, 2).await?;
+        let leader = whole(&cluster).await?;
+        let time = order(leader, 1).await?;
+        order(leader, 2).await?;
+        back_up(&cluster, Setup::Agents).await?;
+        cluster.ctl_ok(&["switchover", "--force"]).await?;
+        whole(&cluster).await?;
+        restore(&cluster, &time, "1").await?;
+        order(whole(&cluster).await?, 3).await?;
+        shows(&cluster, &["latest"], "1,3").await.map(drop)
+    });
+}
+
 #[test]
 fn a_gap_is_refused_with_the_last_time_until_it_is_accepted() {
     cluster_test("restore_gap", async {
