@@ -195,6 +195,17 @@ mod tests {
     }
 
     #[test]
+    fn a_long_time_without_a_leader_does_not_keep_a_standby_from_the_next_one() {
+        let (mut state, mut now) = (in_need(Need::Election), Instant::now());
+        for _ in 0..10 {
+            state.note_refusal(SEGMENT, now);
+            now += QUIET;
+        }
+        state.steer(Need::Stream(leader()), PATIENCE, Some(7), false);
+        assert_eq!(state.limit(now), Some(PATIENCE));
+    }
+
+    #[test]
     fn a_segment_that_nothing_else_has_supplied_depends_on_the_upstream() {
         let (mut state, now) = (in_need(Need::Stream(leader())), Instant::now());
         for _ in 0..REFUSALS_MAX {
