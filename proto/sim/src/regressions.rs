@@ -474,4 +474,8 @@ const CONDITIONED: &[Conditioned] = &[
         (Kind::Isolate, 55_102_061_892, 45_242, 1, 0, 1_154_326_316, false),
         (Kind::PgCrash, 55_021_061_892, 27_119, 0, 1, 3_959_687_318, false),
     ]) },
+    Conditioned { archive: false, conditions: Conditions { rejecting: true, ..UNATTENDED }, row: ("an asynchronous leader without etcd is replaced once it has stepped down after a pause", 91_010_078, Shape { preset: Some(&DEFAULTS), nodes: 2, sync: "off", strict: false, profile: "", rewind: false, wipe: false, quiet: true, ..TUNED }, &[
+        (Kind::Pause, 22_257_006_593, 41_731, 0, 0, 2_300_179_441, false),
+        (Kind::CutEtcd, 35_003_559_667, 62_743, 0, 0, 1_008_963_757, true),
+    ]) },
 ];

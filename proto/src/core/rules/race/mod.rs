@@ -119,7 +119,7 @@ fn refuse_a_second_primary(
     if let Some(why) = claim::evidence::second_primary(cx) {
         return Some(handover::refuse(cx, request, why));
     }
-    if let Some(leader) = unattended::commits_unnoticed(cx) {
+    if let Some(leader) = unattended::commits_unnoticed(cx, since) {
         let why = failsafe::refusal(leader.as_str(), "it has missed the end of the pause");
         return Some(handover::refuse(cx, request, why));
     }

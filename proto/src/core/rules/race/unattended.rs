@@ -16,19 +16,30 @@ const ASK_SERVER_EVERY: Duration = Duration::from_secs(2);
 /// Guarantee S13: a primary whose agent exited during a pause keeps running after the pause. While
 /// that may be so there is no failover, unless an operator forces one.
 pub fn unattended(cx: &mut Context, sample: &SqlSample, since: MonoTime) -> Option<Reason> {
-    let leader = unattended_primary(cx, sample, since).or_else(|| commits_unnoticed(cx));
+    let leader = unattended_primary(cx, sample, since).or_else(|| commits_unnoticed(cx, since));
     let leader = leader.filter(|_| !cx.is_named())?;
     Some(Reason::Unattended { leader })
 }
 
 /// Guarantee S2x: the holder of the lock, if it has missed the end of a pause and needs no standby to acknowledge commits.
 /// The worst case: it has died in pause, and an operator must say so.
-pub fn commits_unnoticed(cx: &Context) -> Option<MemberName> {
+pub fn commits_unnoticed(cx: &mut Context, since: MonoTime) -> Option<MemberName> {
     let view = cx.view()?;
     remember::paused_leadership(cx, view)?;
     let owner = &view.record.as_ref()?.record.owner;
     let writes = *owner != cx.settings.me && cx.settings.cluster.standby_cluster.is_none();
-    (writes && !is_released(cx) && !cx.paused() && !cx.commits_wait()).then(|| owner.clone())
+    let may_commit = writes && !is_released(cx) && !cx.paused() && !cx.commits_wait();
+    (may_commit && !runs_as_standby(cx, owner, since)).then(|| owner.clone())
+}
+
+/// A leader without etcd learns the end of a pause from the others, and steps down, but cannot say so in its member key.
+/// A server that is merely stopped does not count, because an operator may start it as the primary.
+fn runs_as_standby(cx: &mut Context, leader: &MemberName, since: MonoTime) -> bool {
+    peers::poll(cx, &peers::only(leader), ASK_SERVER_EVERY);
+    let answer = peers::received_from(cx, leader, since)
+        .filter(|answer| answer.is_recent(cx.seen.now, 2 * ASK_SERVER_EVERY));
+    let status = answer.and_then(PeerAnswer::last_status);
+    status.is_some_and(|status| !status.is_primary && !status.agent_only)
 }
 
 /// The last leader, if its primary seems to send WAL to this or another standby.
