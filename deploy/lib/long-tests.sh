@@ -132,6 +132,8 @@ long_upgrades() {
         # Only the first version fills etcd. The first two have neither receipts nor /hold.
         [ "$commit" = 6a737b5 ] || tests+=' - test(/::space::/)'
         case $commit in 6a737b5 | 27c19b9) tests+=' - test(/::stored::/)' ;; esac
+        # The first three have no `gardenctl restore`.
+        case $commit in 6a737b5 | 27c19b9 | a743567) tests+=' - test(/::what_a_released_restore_/)' ;; esac
         GARDEN_RELEASED=$(released_agent "$commit") && export GARDEN_RELEASED && long_tests_of clusters "$tests" || status=1
     done
     return "$status"

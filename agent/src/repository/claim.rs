@@ -340,8 +340,8 @@ impl<'a> Round<'a> {
         if takes_over {
             self.refuse_collisions(&primary, &archive, record.as_ref())
                 .await?;
-        } else if !catalog.is_empty()
-            && !(is_current && primary.continues(&archive, self.note.followed))
+        } else if !(catalog.is_empty()
+            || (is_current && primary.continues(&archive, self.note.followed)))
         {
             return self.reads(None).await;
         }

@@ -4,6 +4,7 @@
 //! `./deploy/test --long` builds the released version once, from the repository's history.
 
 mod absent;
+mod backups;
 mod defaults;
 mod interfaces;
 mod schedule;
