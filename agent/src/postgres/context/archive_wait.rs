@@ -1,7 +1,8 @@
 //! Decides how long a member's PostgreSQL waits for `restore_command`. No I/O: the callers pass the time.
 //!
 //! A call that stalls counts as "no such file", and so do all calls for [`QUIET`]. PostgreSQL then continues with
-//! `pg_wal` or the stream. Each stall doubles the limit until the standby streams, so a slow archive is used in the end.
+//! `pg_wal` or the stream. Each stall doubles the limit until the standby streams or its need changes, so a slow archive
+//! is used in the end.
 //!
 //! The worst cases: a promotion lacks asynchronous commits that only a stalled archive has. And a standby that cannot
 //! stream for another reason than removed WAL uses a recovered archive [`QUIET`] later.
@@ -79,10 +80,8 @@ impl State {
     ) -> bool {
         let changed = need != self.need;
         let has_restarted = std::mem::replace(&mut self.postmaster, postmaster) != postmaster;
-        if streams || has_restarted {
-            self.stalls = 0;
-        }
         if streams || has_restarted || changed {
+            self.stalls = 0;
             self.refusals.clear();
             self.catches_up = false;
         }
