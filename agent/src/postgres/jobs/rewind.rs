@@ -181,7 +181,7 @@ async fn rewind(
     job.shared.write_conf(&state).await?;
     let archive = archive::setting(job, "restore_command").await;
     let archive = archive.filter(|command| !command.is_empty());
-    let tool = Tool::new(
+    let mut tool = Tool::new(
         job.ctx().bin("pg_rewind"),
         rewind_args(pg, &conninfo, version, archive.is_some()),
     )
@@ -195,6 +195,8 @@ async fn rewind(
     .hiding(archive.as_deref().unwrap_or_default())
     .dies_with_us();
     let dir = pg.data_dir.clone();
+    // `restore_command` inherits this, and expects the directory in which PostgreSQL runs it.
+    tool.cwd = Some(dir.clone());
     let cut_off = pgdata::read_state(&dir).or_strictest().cut_off_epoch;
     let marked = config.clone();
     job.blocking(move || {
