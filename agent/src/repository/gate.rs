@@ -14,9 +14,8 @@ use garden_report::backup::ownership::{Dropped, Standing};
 use proto::time::WallTime;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 use tokio_util::sync::CancellationToken;
 
 /// The command line.
@@ -74,25 +73,18 @@ fn push(args: &Args) -> Result<()> {
     let note = notes::note(beside)?.filter(|note| note.scope == args.scope);
     let note = note
         .context("the agent has not confirmed the repository yet: see `gardenctl backup list`")?;
-    let program = run::program(beside, &args.stanza);
     let mut runtime = tokio::runtime::Builder::new_current_thread();
-    let (call, cancel) = (Call::new(program.clone(), &[]), CancellationToken::new());
-    let record =
-        runtime
-            .enable_all()
-            .build()?
-            .block_on(read::record(&call, &args.stanza, &cancel))?;
+    let (runtime, cancel) = (runtime.enable_all().build()?, CancellationToken::new());
+    let mut call = Call::new(run::program(beside, &args.stanza), &[]);
+    let record = runtime.block_on(read::record(&call, &args.stanza, &cancel))?;
     let record = record.map(|(record, _)| record);
     let owner = record.as_ref().map_or("", |record| &record.token);
     match note.claim.standing(&args.scope, record.as_ref(), false) {
         Standing::Owner if note.claim.repository.is_some() => {
-            let mut command = Command::new(&program.program);
-            command
-                .args(&program.args)
-                .arg(path_option("pg1-path", &data_dir));
-            Err(run::not_started(
-                &command.arg("archive-push").arg(&args.file).exec(),
-            ))
+            // A call that hangs must end, or PostgreSQL would never ask again, and `wal_limit` would not hold.
+            let tool = call.tool.arg(path_option("pg1-path", &data_dir));
+            call.tool = tool.arg("archive-push").arg(&args.file);
+            runtime.block_on(call.text(&cancel)).map(drop)
         }
         _ if notes::reader(beside)?.as_deref() == Some(owner) => Ok(()),
         Standing::Elsewhere => bail!(

@@ -50,7 +50,7 @@ pub(super) fn program(home: &Path, stanza: &str) -> Tool {
 }
 
 /// The error of a pgBackRest that could not be started.
-pub(super) fn not_started(error: &io::Error) -> anyhow::Error {
+fn not_started(error: &io::Error) -> anyhow::Error {
     match error.kind() {
         io::ErrorKind::NotFound => {
             anyhow!("pgBackRest is not installed: install the package pgbackrest on each member")
