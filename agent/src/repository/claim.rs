@@ -141,7 +141,8 @@ impl<'a> Round<'a> {
             note.followed = None;
         }
         // A machine without data may have been a member of the cluster of which this one is a copy.
-        if has_data && shared.token.is_none() && note.claim.token.is_some() {
+        let reads = note.claim.reads.clone().filter(|_| stored.is_none());
+        if has_data && shared.token.is_none() && (note.claim.token.is_some() || reads.is_some()) {
             ensure!(
                 system.is_some(),
                 "the cluster has no system identifier in etcd yet"
@@ -149,6 +150,7 @@ impl<'a> Round<'a> {
             if note.system == system {
                 (shared.token, shared.repository) =
                     (note.claim.token.clone(), note.claim.repository.clone());
+                shared.reads = shared.reads.or(reads);
             }
         }
         (note.scope, note.system) = (scope, system.or(note.system));
@@ -184,7 +186,8 @@ impl<'a> Round<'a> {
             .await?;
             self.stored = Some(text);
         }
-        if claim.repository != self.note.claim.repository {
+        let begins_to_read = claim.reads.is_some() && claim.reads != self.note.claim.reads;
+        if claim.repository != self.note.claim.repository || begins_to_read {
             self.note.place = self.repository.place();
         }
         // After a promotion, a standby cluster keeps its WAL until it knows whether it takes over.
@@ -295,7 +298,10 @@ impl<'a> Round<'a> {
         let writer = record.as_ref().map_or("", |record| &record.token);
         let takes_over = asked || self.note.claim.inherits.as_deref() == Some(writer);
         let standing = self.standing(record.as_ref());
-        if standing == Standing::Elsewhere && !asked {
+        let has_read =
+            self.note.claim.reads.is_some() && self.note.place == self.repository.place();
+        let is_unmounted = has_read && catalog.databases.is_empty();
+        if (standing == Standing::Elsewhere || is_unmounted) && !asked {
             return Err(self.repository.elsewhere());
         }
         // A copy that was upgraded has another system identifier.
@@ -330,28 +336,44 @@ impl<'a> Round<'a> {
                 .keep(&primary, &catalog, record.clone(), is_upgraded)
                 .await;
         }
+        self.adopt(&catalog, primary.system, record, takes_over)
+            .await
+    }
+
+    /// Becomes the writer of a repository that has no record, or is taken over.
+    async fn adopt(
+        &mut self,
+        catalog: &Catalog,
+        system: SystemId,
+        record: Option<OwnerRecord>,
+        takes_over: bool,
+    ) -> Result<Access> {
         let archive = self
             .repository
-            .timelines_in(&catalog, primary.system, self.cancel)
+            .timelines_in(catalog, system, self.cancel)
             .await?;
-        let is_current = catalog
-            .current()
-            .is_none_or(|db| db.system == primary.system);
+        // The operator's archive_command has gone on meanwhile, and its files must not seem to be ahead of the primary.
+        let primary = primary(self.ctx).await?;
+        let is_current = catalog.current().is_none_or(|db| db.system == system);
+        // The standbys of a copy have followed only that copy.
+        let followed = self
+            .note
+            .followed
+            .filter(|_| self.note.claim.reads.is_none());
         if takes_over {
             self.refuse_collisions(&primary, &archive, record.as_ref())
                 .await?;
-        } else if !(catalog.is_empty()
-            || (is_current && primary.continues(&archive, self.note.followed)))
-        {
+        } else if !(catalog.is_empty() || (is_current && primary.continues(&archive, followed))) {
             return self.reads(None).await;
         }
         let mut record = record.unwrap_or_else(|| OwnerRecord {
             id: random(),
+            inherited_days: catalog.days(now()),
             ..OwnerRecord::default()
         });
         record.keep_shared(&primary);
         record.complete_since = takes_over.then(now);
-        self.acquire(&primary, &catalog, &archive, record).await
+        self.acquire(&primary, catalog, &archive, record).await
     }
 
     /// The usual round of a writer. It writes only after a promotion, an upgrade or a dropped segment.

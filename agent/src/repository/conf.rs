@@ -37,7 +37,7 @@ impl Repository {
         let mut options: Options = USUAL.map(|(name, value)| (name, value.to_owned())).into();
         // Half of the cores stay with PostgreSQL.
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let (kind, count) = match settings.keep {
+        let (kind, count) = match settings.keep.unwrap_or(Keep::Days(Keep::USUAL_DAYS)) {
             Keep::Days(days) => ("time", days),
             Keep::Full(count) => ("count", count),
         };

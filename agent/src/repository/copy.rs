@@ -8,7 +8,7 @@ use super::{Repository, blocking};
 use crate::postgres::pgdata::has_room;
 use crate::postgres::{PgContext, connect};
 use anyhow::{Result, anyhow, bail};
-use garden_config::Location;
+use garden_config::{Keep, Location};
 use garden_report::backup::Kind;
 use std::ffi::OsString;
 use std::fs;
@@ -100,6 +100,9 @@ impl Repository {
         let mut call = self
             .call(&["backup", kind, &port, &user, &database])
             .await?;
+        call.tool
+            .args
+            .extend(self.inherited_retention(cancel).await?);
         // The session is idle while the files are copied.
         let mut options = String::from("-c statement_timeout=0");
         if ctx.major_version().await? >= 14 {
@@ -118,6 +121,22 @@ impl Repository {
         };
         self.remove_unfinished(&dir).await;
         crowded.map_err(failed)
+    }
+
+    /// The option that keeps the default from expiring what the operator's own commands have kept for longer.
+    async fn inherited_retention(&self, cancel: &CancellationToken) -> Result<Option<OsString>> {
+        let mut options = self.settings.options.iter();
+        if self.settings.keep.is_some()
+            || options.any(|(name, _)| name.starts_with("repo1-retention-full"))
+        {
+            return Ok(None);
+        }
+        let days = self
+            .owner(cancel)
+            .await?
+            .map(|record| record.inherited_days);
+        let days = days.filter(|days| *days > Keep::USUAL_DAYS);
+        Ok(days.map(|days| format!("--repo1-retention-full={days}").into()))
     }
 
     /// The repository's directory, if it is on the file system of the data or of the WAL.

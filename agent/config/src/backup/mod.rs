@@ -24,8 +24,8 @@ pub struct Backup {
     pub incremental: Schedule,
     /// When a trial restore runs.
     pub verify: Schedule,
-    /// How long backups are kept.
-    pub keep: Keep,
+    /// How long backups are kept; `None`: for [`Keep::USUAL_DAYS`], or as long as an existing repository has kept them.
+    pub keep: Option<Keep>,
     /// The bytes of unarchived WAL above which WAL is dropped.
     pub wal_limit: Option<u64>,
     /// Whether missing, old and unproved backups are reported.
@@ -50,7 +50,7 @@ impl Default for Backup {
             full: Schedule::FULL,
             incremental: Schedule::INCREMENTAL,
             verify: Schedule::VERIFY,
-            keep: Keep::Days(14),
+            keep: None,
             wal_limit: None,
             check: true,
             s3: S3::default(),

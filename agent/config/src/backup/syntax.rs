@@ -128,6 +128,11 @@ pub enum Keep {
     Full(u32),
 }
 
+impl Keep {
+    /// The default.
+    pub const USUAL_DAYS: u32 = 14;
+}
+
 impl FromStr for Keep {
     type Err = String;
 

@@ -39,7 +39,7 @@ pub(super) fn build(
         full: given.parsed("full").unwrap_or(usual.full),
         incremental: given.parsed("incremental").unwrap_or(usual.incremental),
         verify: given.parsed("verify").unwrap_or(usual.verify),
-        keep: given.parsed("keep").unwrap_or(usual.keep),
+        keep: given.parsed("keep"),
         wal_limit: given
             .text("wal_limit")
             .and_then(|size| Syntax::bytes(&size)),
@@ -56,12 +56,20 @@ pub(super) fn build(
         options: given.options(),
         ..usual
     };
-    let problem = given.problems.into_iter().next();
+    let problem = given.problems.into_iter().next().or_else(|| left_out(top));
     backup.problem = problem.or_else(|| incomplete(&backup));
     if let Some(problem) = &backup.problem {
         top.notes.push(problem);
     }
     backup
+}
+
+/// A mistake in `bootstrap.dcs`, which never reaches the dynamic configuration.
+fn left_out(top: &Section<'_>) -> Option<String> {
+    let dcs = dynamic::at(&top.map, &["bootstrap", "dcs"])?.as_object()?;
+    let mut problems = dynamic::problems(dcs).into_iter();
+    let problem = problems.find(|problem| problem.key.starts_with("garden.backup"))?;
+    Some(format!("bootstrap.dcs.{problem}"))
 }
 
 fn incomplete(backup: &Backup) -> Option<String> {

@@ -121,6 +121,16 @@ impl Catalog {
         self.databases.iter().any(|db| db.system == system)
     }
 
+    /// The age of the oldest backup in days, rounded up; zero without one.
+    pub fn days(&self, now: WallTime) -> u32 {
+        let ages = self
+            .backups
+            .iter()
+            .map(|backup| backup.stop.millis_until(now));
+        let days = ages.max().map_or(0, |millis| millis / 86_400_000 + 1);
+        u32::try_from(days).unwrap_or_default()
+    }
+
     /// Whether there is neither a backup nor WAL.
     pub fn is_empty(&self) -> bool {
         self.backups.is_empty() && self.databases.iter().all(|db| db.last_segment.is_none())

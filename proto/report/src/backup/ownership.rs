@@ -26,6 +26,9 @@ pub struct OwnerRecord {
     pub led: Vec<Led>,
     /// WAL from before this time may be missing, because of a take-over or `wal_limit`. A backup must begin after it.
     pub complete_since: Option<WallTime>,
+    /// How far back the backups went that the first writer has found. Without `keep`, they go on to reach that far.
+    #[serde(default)]
+    pub inherited_days: u32,
 }
 
 /// One timeline of the writing cluster.

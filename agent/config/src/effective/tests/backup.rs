@@ -27,7 +27,7 @@ fn a_variable_wins_over_the_file_and_the_file_over_etcd() {
     );
     assert_eq!(found.problem, None);
     assert_eq!(found.repository.map(|it| it.to_string()), Some("/a".into()));
-    assert_eq!((found.keep, &*found.stanza), (Keep::Days(28), "env"));
+    assert_eq!((found.keep, &*found.stanza), (Some(Keep::Days(28)), "env"));
     assert_eq!(found.full.to_string(), "off");
     assert_eq!(found.s3.key, Some(SecretSource::Text(Secret::new("0123"))));
     assert_eq!(found.passphrase, None);
