@@ -2,6 +2,7 @@
 //! overwrites recycled segments, so hard links would not do. All functions do blocking I/O.
 
 use super::files::{copy_durably, has_room, write_durably};
+use super::wal_end;
 use proto::archive::{Ledger, WalFile};
 use proto::wal::{Lsn, Timeline, TimelineHistory};
 use serde::{Deserialize, Serialize};
@@ -166,12 +167,16 @@ impl Unarchived {
         let _ = fs::rename(status("ready"), status("done"));
     }
 
-    /// The complete files in `pg_wal`. A recycled segment has a valid name too, but no status file.
+    /// The files in `pg_wal` that are complete if the server's position is past them. A recycled segment has a valid name
+    /// too, but no status file. Nor has a switched segment whose primary died while it sent the padding.
     pub fn complete(&self, ledger: &Ledger) -> io::Result<BTreeSet<WalFile>> {
         let known =
             &self.ready(ledger)? | &list(&self.wal.join("archive_status"), ledger, ".done")?;
         let mut files = list(&self.wal, ledger, "")?;
-        files.retain(|file| file.segment.is_none() || known.contains(file));
+        let is_written = |file: WalFile| {
+            wal_end::written(&self.wal, &ledger.name(file), ledger.segment_bytes()).is_some()
+        };
+        files.retain(|file| file.segment.is_none() || known.contains(file) || is_written(*file));
         Ok(files)
     }
 

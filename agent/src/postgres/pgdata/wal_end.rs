@@ -6,6 +6,7 @@ use garden_client::disk;
 use proto::core::seen::{ControlData, ControlState};
 use proto::wal::Lsn;
 use proto::wal::Timeline;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -54,6 +55,18 @@ pub(crate) fn segments(wal: &Path) -> Option<Vec<String>> {
         }
     }
     Some(found)
+}
+
+/// The timeline and number of a segment. `None` for a recycled segment, whose page address does not match its name.
+pub(crate) fn written(wal: &Path, name: &str, size: u64) -> Option<(Timeline, u64)> {
+    /// Where `xlp_pageaddr` is in the header of a WAL page.
+    const PAGE_ADDRESS_OFFSET: u64 = 8;
+    let timeline = Timeline(u32::from_str_radix(name.get(..8)?, 16).ok()?);
+    let mut address = [0; 8];
+    let file = std::fs::File::open(wal.join(name)).ok()?;
+    file.read_exact_at(&mut address, PAGE_ADDRESS_OFFSET).ok()?;
+    let address = Lsn(u64::from_ne_bytes(address));
+    (segment(timeline, address, size) == name).then_some((timeline, address.0 / size))
 }
 
 /// The name of the file that holds this position (PostgreSQL source, `XLogFileName`).

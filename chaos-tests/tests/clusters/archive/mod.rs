@@ -160,6 +160,31 @@ fn a_standby_keeps_what_fits_and_the_rest_is_reported_until_it_is_accepted() {
     });
 }
 
+#[test]
+fn a_switched_segment_without_a_status_file_is_archived() {
+    cluster_test("archive_padding", async {
+        let (cluster, archive) = archiving(2)?;
+        start(&cluster).await?;
+        let (leader, standby) = (cluster.member(0)?, cluster.member(1)?);
+        appear(&archive, &segments(leader, 1).await?).await?;
+        std::fs::write(archive.join("down"), "")?;
+        // Without a copy, only the file in `pg_wal` can close the gap.
+        cluster
+            .patch(json!({"garden": {"unarchived_wal_max_mb": 0}}))
+            .await?;
+        let names = segments(leader, 1).await?;
+        let statuses = standby.data_dir().join("pg_wal/archive_status");
+        let done = [format!("{}.done", names[0])];
+        appear(&statuses, &done).await?;
+        // A standby writes this file only after the padding, which a dying primary may not send.
+        std::fs::remove_file(statuses.join(&done[0]))?;
+        leader.lose()?;
+        std::fs::remove_file(archive.join("down"))?;
+        cluster.led_by(1).await?;
+        appear(&archive, &names).await
+    });
+}
+
 /// Makes the members archive with pgBackRest, and returns that program with its options.
 fn use_pgbackrest(cluster: &Cluster, archive: &Path) -> Result<String> {
     let at = archive.display();

@@ -5,13 +5,8 @@ use crate::postgres::pgdata::{history, wal_end};
 use garden_client::disk;
 use garden_report::lost::fork::{self, Fork, Stretch};
 use proto::wal::{Lsn, Timeline, TimelineHistory};
-use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
-
-/// Where `xlp_pageaddr` is in the header of a WAL page.
-const PAGE_ADDRESS_OFFSET: u64 = 8;
 
 /// The WAL that may have diverged. It does not necessarily contain a record after the point of divergence (`fork`).
 #[derive(Clone, Debug)]
@@ -49,7 +44,7 @@ pub(super) fn find(
     let names = wal_end::segments(&wal).ok_or_else(|| io::Error::other("cannot list pg_wal"))?;
     let mut all: Vec<_> = names
         .iter()
-        .filter_map(|name| written(&wal, name, size))
+        .filter_map(|name| wal_end::written(&wal, name, size))
         .collect();
     all.sort_unstable();
     let data = &control.data;
@@ -77,16 +72,6 @@ pub(super) fn find(
         runs,
         whole,
     }))
-}
-
-/// The timeline and number of a segment. `None` for a recycled segment, whose page address does not match its name.
-fn written(wal: &Path, name: &str, size: u64) -> Option<(Timeline, u64)> {
-    let timeline = Timeline(u32::from_str_radix(name.get(..8)?, 16).ok()?);
-    let mut address = [0; 8];
-    let file = File::open(wal.join(name)).ok()?;
-    file.read_exact_at(&mut address, PAGE_ADDRESS_OFFSET).ok()?;
-    let address = Lsn(u64::from_ne_bytes(address));
-    (wal_end::segment(timeline, address, size) == name).then_some((timeline, address.0 / size))
 }
 
 /// The local timeline history. Prefers the newest timeline in `pg_wal`, because a standby's control file may lag.
