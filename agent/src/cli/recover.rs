@@ -55,7 +55,7 @@ pub struct Args {
     /// Read every table, and verify the checksums
     #[arg(long)]
     check: bool,
-    /// Run this query on the copy, and print its rows. Can be repeated
+    /// Run this query in the copy's database postgres, and print its rows. Can be repeated
     #[arg(long, value_name = "SQL")]
     query: Vec<String>,
     /// Leave the server running, on a socket that only this user can reach

@@ -61,7 +61,13 @@ async fn read(programs: &Programs, repository: &Repository, request: &Request) -
     programs.doing("reading the repository");
     let cancel = &programs.cancel;
     let catalog = repository.catalog(cancel).await?;
-    ensure!(!catalog.backups.is_empty(), Refusal::Empty);
+    ensure!(
+        !catalog.backups.is_empty(),
+        "{} in {}, stanza {}",
+        Refusal::Empty,
+        repository.location(),
+        repository.stanza()
+    );
     // Without a cluster, the target may lie before a major upgrade.
     let target = request.target.time();
     let mut earlier = catalog

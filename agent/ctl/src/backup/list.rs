@@ -29,12 +29,15 @@ pub async fn list(watch: Watch<'_>, format: Format) -> CtlResult<()> {
     if let Some(activity) = findings::activity(&state) {
         say!("Running on {activity}");
     }
+    let now = watch.cluster.facts().now;
     for (what, next) in [
         ("backup", state.next_backup),
         ("trial restore", state.next_trial),
     ] {
-        if let Some(next) = next {
-            say!("The next {what} is due at {}.", utc(next));
+        match next {
+            Some(next) if next <= now => say!("A {what} has been due since {}.", utc(next)),
+            Some(next) => say!("The next {what} is due at {}.", utc(next)),
+            None => {}
         }
     }
     for finding in judge(watch.cluster, watch.session.backups(watch.cluster).await) {

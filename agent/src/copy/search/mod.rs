@@ -92,8 +92,12 @@ pub(super) async fn search(
                 short,
             });
         }
+        let read_as = match (&wanted.schema, &wanted.database) {
+            (Some(_), None) => " (the dot follows a schema; a database goes into --database)",
+            _ => "",
+        };
         nothing = format!(
-            "no table {wanted} was dropped since {backup}, and no earlier backup can be searched"
+            "no table {wanted} was dropped since {backup}{read_as}, and no earlier backup can be searched"
         );
         (until, request.target) = (
             Some(start),
