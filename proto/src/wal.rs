@@ -124,8 +124,11 @@ impl TimelineHistory {
 
     /// Parses the content of `<timeline>.history`. Empty lines and `#` comments are skipped, as
     /// PostgreSQL's own reader does.
+    ///
+    /// A recovery that stops before it has entered its target timeline still names that timeline as the parent
+    /// (PostgreSQL source, `StartupXLOG`), so the positions decrease. Timelines that were never entered are left out.
     pub fn parse(timeline: Timeline, text: &str) -> Result<Self, BadHistory> {
-        let mut switches: Vec<Switch> = Vec::new();
+        let (mut switches, mut previous) = (Vec::<Switch>::new(), None);
         for (index, line) in text.lines().enumerate() {
             let trimmed = line.trim();
             if trimmed.is_empty() || trimmed.starts_with('#') {
@@ -137,13 +140,17 @@ impl TimelineHistory {
             };
             let mut words = trimmed.splitn(3, char::is_whitespace);
             let parent = words.next().and_then(|w| w.parse().ok()).ok_or_else(bad)?;
-            let switch = words.next().and_then(|w| w.parse().ok()).ok_or_else(bad)?;
+            let switch: Lsn = words.next().and_then(|w| w.parse().ok()).ok_or_else(bad)?;
             let reason = words.next().unwrap_or_default().trim().to_owned();
-            if switches.last().is_some_and(|last| last.parent.0 >= parent) || parent >= timeline.0 {
+            if previous.replace(parent) >= Some(parent) || parent >= timeline.0 {
                 return Err(bad());
             }
+            let mut parent = Timeline(parent);
+            while let Some(unreached) = switches.pop_if(|last| last.switch > switch) {
+                parent = unreached.parent;
+            }
             switches.push(Switch {
-                parent: Timeline(parent),
+                parent,
                 switch,
                 reason,
             });
@@ -191,6 +198,16 @@ mod tests {
         assert!(!history.contains(Timeline(1), Lsn(0x0300_0149)));
         assert!(history.contains(Timeline(3), Lsn(u64::MAX)));
         assert!(!history.contains(Timeline(4), Lsn(1)));
+    }
+
+    #[test]
+    fn timelines_that_a_recovery_has_not_entered_are_no_ancestors() {
+        let parse = |text| TimelineHistory::parse(Timeline(5), text).expect(text);
+        assert_eq!(
+            parse("1 0/10 a\n2 0/30 b\n3 0/40 c\n4 0/20 before x"),
+            parse("1 0/10 a\n2 0/20 before x")
+        );
+        assert_eq!(parse("1 0/10 a\n2 0/10 b").switches.len(), 2);
     }
 
     #[test]
