@@ -34,6 +34,8 @@ pub(super) struct End {
     /// That of the copy's own timeline.
     pub history: TimelineHistory,
     pub position: Lsn,
+    /// The timeline of the last replayed record. `history` may name the target timeline instead.
+    replayed: Timeline,
     pub last_commit: Option<Timestamp>,
     /// What the copy lacks, if the operator has accepted that.
     pub shortfall: Option<String>,
@@ -83,17 +85,12 @@ async fn compared(copy: &Private, request: &Request, plan: &Plan) -> Result<End>
     }
     let mut end = ended(copy).await?;
     end.last_commit = end.last_commit.or(last_commit);
-    let fork = end
-        .history
-        .switches
-        .last()
-        .context("the copy has no history")?;
+    let replayed = end.replayed;
     // PostgreSQL reads on in a parent's segment if that of the child is missing.
     ensure!(
-        plan.history.contains(fork.parent, fork.switch),
-        "the archive lacks the first WAL of the timeline after {0}, so recovery has run on in timeline {0}. \
-         Wait until it is archived, or give an earlier time",
-        fork.parent
+        plan.history.contains(replayed, end.position),
+        "the archive lacks the first WAL of the timeline after {replayed}, so recovery has run on in timeline {replayed}. \
+         Wait until it is archived, give an earlier time, or accept that with --timeline {replayed}"
     );
     if let Target::Time(target) = request.target {
         ensure!(
@@ -158,22 +155,23 @@ fn explained(copy: &Private, error: Error) -> Error {
 }
 
 async fn ended(copy: &Private) -> Result<End> {
-    const FILE: &str = "SELECT pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_lsn())";
-    let file: String = copy
-        .session()
-        .await?
-        .query_one(FILE, &[])
-        .await?
-        .try_get(0)?;
+    // The checkpoint at the end of recovery has both timelines, and the copy has had no reason for another.
+    const TIMELINES: &str = "SELECT pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_lsn()), \
+        timeline_id::oid, prev_timeline_id::oid FROM pg_catalog.pg_control_checkpoint()";
+    let row = copy.session().await?.query_one(TIMELINES, &[]).await?;
+    let file: &str = row.try_get(0)?;
     let own = Timeline(u32::from_str_radix(file.get(..8).unwrap_or_default(), 16)?);
     let history = history::read(&copy.programs.ctx.data_dir(), own)?;
-    let Some(position) = history.switches.last().map(|last| last.switch) else {
+    let Some(fork) = history.switches.last() else {
         bail!("the copy has no timeline history");
     };
+    let (checkpoint, previous) = (Timeline(row.try_get(1)?), Timeline(row.try_get(2)?));
+    let has_switched = checkpoint == own && previous < own;
     Ok(End {
         system: copy.programs.identity().await?.0,
+        position: fork.switch,
+        replayed: if has_switched { previous } else { fork.parent },
         history,
-        position,
         last_commit: examine::last_commit(copy),
         shortfall: None,
     })
