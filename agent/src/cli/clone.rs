@@ -249,7 +249,7 @@ fn check(file: &Path) -> Result<()> {
         .flat_map(|bootstrap| &bootstrap.method);
     let mut dry_run = agent()?;
     dry_run
-        .args(["recover", "--dry-run", "--into"])
+        .args(["recover", "--bootstrap", "--dry-run", "--into"])
         .arg(dir)
         .arg(absolute(file)?);
     let status = dry_run

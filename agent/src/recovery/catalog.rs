@@ -25,9 +25,8 @@ pub(super) async fn plan(
     repository: &Repository,
     request: &Request,
 ) -> Result<Plan> {
-    read(programs, repository, request)
-        .await?
-        .fitting(request, None)
+    let found = read(programs, repository, request).await?;
+    fitting(programs, repository, request, (&found, None)).await
 }
 
 /// Restores the right backup, and returns the plan and the `restore_command`.
@@ -38,7 +37,7 @@ pub(super) async fn restore(
     too_late: Option<Timeline>,
 ) -> Result<(Plan, String)> {
     let found = read(programs, repository, request).await?;
-    let mut plan = found.fitting(request, too_late)?;
+    let mut plan = fitting(programs, repository, request, (&found, too_late)).await?;
     let label = &plan.backup.label;
     programs.doing(format!("restoring backup {label}"));
     let mapped = (request.purpose != Purpose::Cluster).then(|| tablespaces::below(&request.dir));
@@ -55,6 +54,25 @@ pub(super) async fn restore(
     let archive = found.archive(controldata::read_all(&copy.ctx).await?.wal_segment);
     plan.archived = archive.end_of(&plan.history);
     Ok((plan, repository.restore_command()))
+}
+
+/// The plan, unless its backup is known not to fit on the disk.
+async fn fitting(
+    programs: &Programs,
+    repository: &Repository,
+    request: &Request,
+    (found, too_late): (&Found, Option<Timeline>),
+) -> Result<Plan> {
+    let archive = found.archive(found.segment_bytes());
+    let plan = choose(&archive, &request.history, request.target.time(), too_late)?;
+    if let Err(error) = fits(&request.dir, plan.backup.bytes) {
+        // The size includes the tablespaces, which a cluster has on other disks.
+        let has_tablespaces = repository.has_tablespaces(&plan.backup.label, &programs.cancel);
+        if request.purpose != Purpose::Cluster || !has_tablespaces.await? {
+            return Err(error);
+        }
+    }
+    Ok(plan)
 }
 
 async fn read(programs: &Programs, repository: &Repository, request: &Request) -> Result<Found> {
@@ -117,14 +135,6 @@ fn time(wall: WallTime) -> Timestamp {
 }
 
 impl Found {
-    /// The plan, if its backup fits on the disk.
-    fn fitting(&self, request: &Request, too_late: Option<Timeline>) -> Result<Plan> {
-        let archive = self.archive(self.segment_bytes());
-        let plan = choose(&archive, &request.history, request.target.time(), too_late)?;
-        fits(&request.dir, plan.backup.bytes)?;
-        Ok(plan)
-    }
-
     /// The catalog lacks the size of a segment. Almost always, only one size fits the names of the backups' files.
     fn segment_bytes(&self) -> u64 {
         const USUAL: u64 = 16 << 20;

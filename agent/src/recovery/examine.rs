@@ -11,8 +11,7 @@ use tokio_postgres::Client;
 
 const INVALID: &str = "SELECT datname::text FROM pg_database WHERE datconnlimit = -2";
 
-const REMOVED: &str =
-    "SELECT datname::text FROM pg_database WHERE pg_stat_file('base/' || oid, true) IS NULL";
+const REMOVED: &str = "SELECT datname::text FROM pg_database WHERE oid NOT IN (SELECT pg_tablespace_databases(dattablespace))";
 
 const PREPARED: &str = "SELECT format('Warning: the transaction %L in database %I is prepared in the copy, and holds its locks. \
     Commit it or roll it back afterwards.', gid, database) FROM pg_prepared_xacts";

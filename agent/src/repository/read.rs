@@ -108,6 +108,17 @@ impl Repository {
         read.await.map_err(|error| self.unreadable(error))
     }
 
+    /// Whether a backup has tablespaces. Older versions of pgBackRest list them only as text.
+    pub(crate) async fn has_tablespaces(
+        &self,
+        label: &str,
+        cancel: &CancellationToken,
+    ) -> Result<bool> {
+        let call = self.request(&["info", &format!("--set={label}")]).await?;
+        let text = call.text(cancel).await.map_err(|error| self.unreadable(error))?;
+        Ok(text.is_some_and(|text| text.lines().any(|line| line.trim() == "tablespaces:")))
+    }
+
     /// The record that names the writing cluster, if there is one.
     ///
     /// # Errors
