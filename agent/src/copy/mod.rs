@@ -82,6 +82,8 @@ impl Copies {
         let status = Status {
             id: fastrand::u64(1..1 << 53),
             point: request.point.clone(),
+            timeline: request.timeline,
+            accept_short: request.accept_short,
             stage: Stage::Working(String::new()),
             notes: Vec::new(),
             dropped: None,

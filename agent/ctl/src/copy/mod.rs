@@ -104,7 +104,9 @@ async fn open<'a>(
         // The end of the archive and the last drop may have moved since an open copy was made.
         let is_current =
             matches!(point, Point::Time(_)) || matches!(status.stage, Stage::Working(_));
-        if status.point != point || !is_current || args.timeline.is_some() {
+        let has_options = status.timeline == args.timeline.map(Timeline)
+            && (args.accept_short || !status.accept_short);
+        if status.point != point || !is_current || !has_options {
             return says(
                 format!("{} has a copy already", member.name),
                 format!("`gardenctl restore --copy` shows it, and `{REMOVE}` removes it"),

@@ -59,6 +59,10 @@ pub struct Status {
     pub id: u64,
     /// The moment that was requested.
     pub point: Point,
+    /// [`Request::timeline`].
+    pub timeline: Option<Timeline>,
+    /// [`Request::accept_short`].
+    pub accept_short: bool,
     /// How far the copy is.
     pub stage: Stage,
     /// What the operator should know about its data.
