@@ -115,7 +115,10 @@ impl Repository {
         cancel: &CancellationToken,
     ) -> Result<bool> {
         let call = self.request(&["info", &format!("--set={label}")]).await?;
-        let text = call.text(cancel).await.map_err(|error| self.unreadable(error))?;
+        let text = call
+            .text(cancel)
+            .await
+            .map_err(|error| self.unreadable(error))?;
         Ok(text.is_some_and(|text| text.lines().any(|line| line.trim() == "tablespaces:")))
     }
 
