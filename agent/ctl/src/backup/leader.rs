@@ -28,6 +28,8 @@ const GRACE: Duration = Duration::from_secs(5);
 /// The same for a request that waits: a new leader must first claim the repository.
 const WAITING_GRACE: Duration = Duration::from_secs(30);
 
+const NOT_LEADING: &str = "does not lead yet";
+
 /// The error of every command that needs a repository.
 pub const NO_REPOSITORY: &str = "garden.backup.repository is not set";
 
@@ -75,7 +77,7 @@ impl Watch<'_> {
                     state,
                 }));
             }
-            Some(Reply::State(_)) => return Ok(Err(format!("{name} does not lead yet"))),
+            Some(Reply::State(_)) => return Ok(Err(format!("{name} {NOT_LEADING}"))),
             Some(Reply::Unanswered(why)) => {
                 return Ok(Err(format!("{name} does not report the backups: {why}")));
             }
@@ -103,8 +105,17 @@ impl Watch<'_> {
 
     /// The leader, after it has read the repository for this request.
     pub async fn fresh(self) -> CtlResult<Leader> {
-        self.find(|_| true).await?;
-        let leader = self.look("backup?fresh=1", REQUEST_LIMIT).await?;
+        let began = Instant::now();
+        let leader = loop {
+            self.find(|_| true).await?;
+            match self.look("backup?fresh=1", REQUEST_LIMIT).await? {
+                // A busy leader doubts its role for a moment.
+                Err(why) if why.ends_with(NOT_LEADING) && began.elapsed() < START_LIMIT => {
+                    tokio::time::sleep(POLL).await;
+                }
+                outcome => break outcome,
+            }
+        };
         let advice = "see `gardenctl doctor`. This request needs the credentials of the REST API, and a repository that responds";
         let leader = leader.or_else(|why| says(why, advice))?;
         findings::unusable(&leader.name, &leader.state).map_or(Ok(leader), refuse)

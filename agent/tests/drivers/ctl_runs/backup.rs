@@ -154,3 +154,24 @@ fn the_result_comes_from_the_next_leader() {
         runtime.block_on(lead(&stage, "gd-b"));
     });
 }
+
+#[test]
+fn a_leader_that_doubts_its_role_for_a_moment_is_asked_again() {
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let stage = runtime.block_on(accepting());
+    reports(&stage, "gd-a", &json!({}));
+    let doubt = json!({"leads": false, "check": true}).to_string();
+    stage
+        .agents
+        .answer("gd-a", "GET /backup?fresh=1", 200, &doubt);
+    std::thread::scope(|scope| {
+        let command = scope.spawn(|| ends(&stage, "backup list", "", 0, "nothing is restorable"));
+        let mut times = 0;
+        while !command.is_finished() && times < 2 {
+            let asked = stage.agents.asked();
+            times += asked.iter().filter(|one| one.contains("fresh=1")).count();
+            std::thread::sleep(std::time::Duration::from_millis(20));
+        }
+        reports(&stage, "gd-a", &json!({}));
+    });
+}

@@ -88,8 +88,8 @@ fn a_timeline_without_wal_does_not_give_the_data_that_it_has_replaced() {
             .ctl_ok(&["restore", "--to", &early, "--force"])
             .await?;
         order(leader, 3).await?;
-        let last = archive(leader).await?;
-        lose(&cluster, &format!("{}*", last.get(..8).context("a name")?))?;
+        archive(leader).await?;
+        lose(&cluster, "0000000[2-9]*")?;
         let own = cluster.look().await.map_err(anyhow::Error::msg)?.timeline;
         let options = format!("{from} --timeline {own} --accept-short");
         fails(&cluster, &options, "has run on in timeline 1")?;
