@@ -113,8 +113,12 @@ impl Reader {
         self.list_again();
     }
 
-    /// Replies when a listing that begins after now has ended.
+    /// Replies when a listing that begins after now has ended. A failed claim is repeated first, because its error
+    /// would outlast a repair by up to a minute.
     pub fn refresh(&mut self, reply: Reply) {
+        if matches!(self.claimed, Some(Err(_))) {
+            self.look_again();
+        }
         self.waiters[0].retain(|waiter| !waiter.is_closed());
         self.waiters[0].push(reply);
     }
@@ -295,6 +299,7 @@ impl Service {
         let (reader, server) = (&mut self.reader, self.primary.server());
         let is_wanted = reader.next_listing.is_due() || !reader.waiters[0].is_empty();
         let is_early = reader.claimed.is_none()
+            || (reader.claiming.is_some() && matches!(reader.claimed, Some(Err(_))))
             || server.is_some_and(|server| server.awaits_handover(&self.ctx));
         if !is_wanted || is_early || reader.listing.is_some() {
             return;

@@ -97,6 +97,25 @@ mod quick {
 }
 
 #[test]
+fn a_repaired_repository_is_usable_for_the_next_command() {
+    cluster_test("backup_repaired", async {
+        let cluster = prepared(1)?;
+        start(&cluster).await?;
+        let dir = &cluster.member(0)?.dir;
+        shell(dir, "mkdir -m 500 shared")?;
+        let setting = format!("garden.backup.repository={}/shared", dir.display());
+        let (_, said) = cluster
+            .ctl(&["edit-config", "--force", "-s", &setting])
+            .await?;
+        ensure!(said.contains("lacks a permission"), "{said}");
+        // The pauses between the agent's own attempts grow meanwhile.
+        tokio::time::sleep(std::time::Duration::from_secs(16)).await;
+        shell(dir, "chmod 700 shared")?;
+        cluster.ctl_ok(&["backup", "list"]).await.map(drop)
+    });
+}
+
+#[test]
 fn one_setting_and_two_commands_lead_to_a_proved_backup() {
     cluster_test("backup_commands", async {
         let cluster = prepared(2)?;
