@@ -198,3 +198,18 @@ impl Service {
         self.maker.running = Some(Making { shown, job });
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_outlasts_a_doubt_of_the_leader_but_not_its_lock() {
+        let settings = garden_test_support::rest::settings(Default::default());
+        let mut status = Published::starting(settings.into(), clock::now());
+        (status.writable, status.leader_until) = (true, Some(clock::now()));
+        assert!(!must_yield(&status));
+        status.leader_until = None;
+        assert!(must_yield(&status));
+    }
+}

@@ -111,7 +111,8 @@ postgresql:
     Arc::new(config)
 }
 
-fn settings(dynamic: Map<String, Value>) -> Settings {
+/// The settings of the member `gd-a`.
+pub fn settings(dynamic: Map<String, Value>) -> Settings {
     Settings {
         me: "gd-a".into(),
         scope: "garden".into(),
