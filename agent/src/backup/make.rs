@@ -205,7 +205,7 @@ mod tests {
 
     #[test]
     fn a_backup_outlasts_a_doubt_of_the_leader_but_not_its_lock() {
-        let settings = garden_test_support::rest::settings(Default::default());
+        let settings = support::rest::settings(Default::default());
         let mut status = Published::starting(settings.into(), clock::now());
         (status.writable, status.leader_until) = (true, Some(clock::now()));
         assert!(!must_yield(&status));
