@@ -25,7 +25,6 @@ mod trial;
 pub use handle::{Handle, Refusal, Request};
 
 use crate::alarm::Alarm;
-use crate::clock;
 use crate::lease::Etcd;
 use crate::lease::peers::Peers;
 use crate::postgres::PgContext;
@@ -96,9 +95,14 @@ pub(crate) fn spawn(
     handle
 }
 
+/// Whether the member has the lock. A short stall fails its health checks, but must not end a backup of many hours.
+fn leads(status: &Published) -> bool {
+    status.leader_until.is_some()
+}
+
 /// Whether the member holds the lock, and its PostgreSQL accepts writes.
 fn is_primary(status: &Published) -> bool {
-    status.writable && status.holds_lock(clock::now())
+    status.writable && leads(status)
 }
 
 /// A change of these values begins a round.
@@ -222,7 +226,7 @@ impl Service {
         let has_repository = settings.repository.is_some();
         let (record, coverage) = (&self.store.record, self.coverage.as_ref());
         let mut state = State {
-            leads: self.status.holds_lock(clock::now()),
+            leads: leads(&self.status),
             repository: settings.repository.as_ref().map(ToString::to_string),
             restore_method: self.config.commands.restore_method.is_some(),
             check: settings.check,

@@ -220,7 +220,7 @@ impl Service {
         self.reader.collect_claim();
         self.reader.collect_listing();
         let has_repository = self.config.backup.repository.is_some();
-        let leads = self.status.holds_lock(clock::now());
+        let leads = super::leads(&self.status);
         if has_repository {
             self.note_events().await;
             if self.reader.claiming.is_none() && self.reader.next_claim.is_due() {

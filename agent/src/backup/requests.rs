@@ -2,7 +2,6 @@
 
 use super::Service;
 use super::handle::{Order, Refusal, Request};
-use crate::clock;
 use garden_report::backup::record::{BackupOrder, Record, TrialOrder};
 use garden_report::backup::{Access, Kind, State};
 use proto::ids::MemberName;
@@ -34,7 +33,7 @@ impl Service {
     }
 
     fn require_primary(&self) -> Result<(), Refusal> {
-        let leads = self.status.holds_lock(clock::now());
+        let leads = super::leads(&self.status);
         require(leads, "this member is not the leader")?;
         let is_standby = self.status.settings.cluster.standby_cluster.is_some();
         require(!is_standby, "a standby cluster only reads the repository")?;
