@@ -247,6 +247,7 @@ impl Service {
             state.gap.clone_from(&coverage.gap);
             state.restorable = coverage.restorable(server.and_then(|server| server.archived_at));
         }
+        let oldest = coverage.and_then(|it| Some(it.usable.first()?.stop));
         State {
             next_backup: self.next_backup().map(|(at, _)| at),
             next_trial: self.next_trial(),
@@ -254,7 +255,7 @@ impl Service {
             last_backup_attempt: self.maker.last_attempt(record),
             last_trial: record.last_trial.clone(),
             last_proved: match server {
-                Some(server) => due::proved(record, &server.lineage.history),
+                Some(server) => due::proved(record, &server.lineage.history, oldest),
                 None => record.proof.map(|proof| proof.at),
             },
             ..state

@@ -71,15 +71,20 @@ pub fn trial(
         let again = after(failed.at, pause(record.trial_failures, TRIAL_PAUSES));
         return Some(newer.map_or(again, |end| end.min(again)));
     }
-    match proved(record, history) {
+    match proved(record, history, backed_up.and(Some(first))) {
         Some(at) => schedule.next_after(at),
         None => Some(first),
     }
 }
 
-/// When a trial last succeeded, unless a restore has abandoned what it has proved.
-pub fn proved(record: &Record, history: &TimelineHistory) -> Option<WallTime> {
-    let proof = record.proof?;
+/// When a trial last succeeded, unless a restore has abandoned what it has proved. Nor does it count if the `oldest`
+/// usable backup has ended later, as in a repository that has lost its content.
+pub fn proved(
+    record: &Record,
+    history: &TimelineHistory,
+    oldest: Option<WallTime>,
+) -> Option<WallTime> {
+    let proof = record.proof.filter(|proof| Some(proof.at) >= oldest)?;
     history
         .contains(proof.timeline, proof.position)
         .then_some(proof.at)
@@ -125,6 +130,26 @@ mod tests {
             Some((WallTime(5), Kind::Full))
         );
         assert_eq!(first(Schedule::OFF), None);
+    }
+
+    #[test]
+    fn a_proof_ends_with_the_last_backup_that_it_can_have_used() {
+        let history = TimelineHistory::parse(Timeline(1), "").unwrap();
+        let proof = Some(Proof {
+            at: at("02 00:00"),
+            timeline: Timeline(1),
+            position: Lsn(7),
+        });
+        let record = Record {
+            proof,
+            ..Record::default()
+        };
+        let first = at("03 00:00");
+        assert_eq!(proved(&record, &history, Some(first)), None);
+        let next = |backed_up| trial(Schedule::VERIFY, &record, &history, first, backed_up);
+        assert_eq!(next(Some(first)), Some(first));
+        // With `garden.restore_method`, no backup is known.
+        assert_eq!(next(None), Some(at("09 00:00")));
     }
 
     #[test]
