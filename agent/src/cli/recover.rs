@@ -1,4 +1,4 @@
-//! `garden-agent recover`: a [`recovery`] into a directory, without a cluster or etcd.
+//! `garden-agent recover`: a recovery into a directory, without a cluster or etcd.
 
 use crate::postgres::{PgContext, pgdata};
 use crate::recovery::{
