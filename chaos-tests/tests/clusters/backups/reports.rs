@@ -20,6 +20,17 @@ fn prepared(members: u16) -> Result<Cluster> {
 
 mod quick {
     use super::*;
+    use chaos_tests::{Member, backups::LIMIT, wait};
+
+    /// Waits until a route has or lacks a text. The page and the metrics follow the agent's state with a delay.
+    async fn shows(member: &Member, route: &str, text: &str, has: bool) -> Result<()> {
+        wait::until(&format!("{text} in {route}: {has}"), LIMIT, || async {
+            let answer = member.ask("GET", route, None).await;
+            let body = answer.map_err(|error| error.to_string())?.body;
+            (body.contains(text) == has).then_some(()).ok_or(body)
+        })
+        .await
+    }
 
     #[test]
     fn a_cluster_without_backups_is_a_finding_until_the_owner_switches_it_off() {
@@ -36,18 +47,9 @@ mod quick {
             )
             .await?;
             let member = cluster.member(0)?;
-            ensure!(
-                member
-                    .ask("GET", "/garden/ui", None)
-                    .await?
-                    .body
-                    .contains(finding)
-            );
-            let has_series = async || -> Result<bool> {
-                let metrics = member.ask("GET", "/metrics", None).await?.body;
-                Ok(metrics.contains("finding=\"missing\"} 1"))
-            };
-            ensure!(has_series().await?);
+            let series = "finding=\"missing\"} 1";
+            shows(member, "/garden/ui", finding, true).await?;
+            shows(member, "/metrics", series, true).await?;
             let (status, said) = cluster.ctl(&["backup", "now"]).await?;
             ensure!(
                 status.code() == Some(1)
@@ -58,8 +60,7 @@ mod quick {
                 .patch(json!({"garden": {"backup": {"check": false}}}))
                 .await?;
             prints(&cluster, &["doctor"], "garden.backup.check is off").await?;
-            ensure!(!has_series().await?);
-            Ok(())
+            shows(member, "/metrics", series, false).await
         });
     }
 
