@@ -43,3 +43,19 @@ pub fn done_as_postgres() -> bool {
     assert!(status.success(), "{test} failed as user postgres");
     true
 }
+
+/// The jobs name their own program in `restore_command`, and here that is the test program. So before the test harness
+/// reads its arguments, such a call goes to the real agent.
+#[used]
+#[unsafe(link_section = ".init_array")]
+static PASS_ON: extern "C" fn() = pass_on_fetch_wal;
+
+extern "C" fn pass_on_fetch_wal() {
+    use std::os::unix::process::CommandExt;
+    let arguments = Vec::from_iter(std::env::args_os().skip(1));
+    if arguments.first().is_some_and(|first| first == "fetch-wal") {
+        let mut agent = Command::new(env!("CARGO_BIN_EXE_garden-agent"));
+        let error = agent.args(arguments).exec();
+        panic!("cannot run the agent: {error}");
+    }
+}
