@@ -79,10 +79,12 @@ async fn the_watch_moves_to_another_server_when_its_own_hangs() {
     wait_for(&mut events, "sign of life", alive).await;
     server.thaw();
     commit(etcd.client(), "1").await;
-    assert!(
-        etcd.watched()
-            .is_some_and(|world| world.entries.contains_key("status"))
-    );
+    // The commit bypasses the driver, so only the watch can deliver it.
+    wait_for(&mut events, "snapshot with the commit", |event| {
+        matches!(event, EtcdEvent::Snapshot(world) if world.entries.contains_key("status"))
+            .then_some(())
+    })
+    .await;
 }
 
 #[tokio::test]
