@@ -33,6 +33,7 @@ mod slots;
 mod standby_cluster;
 mod stopped_leader;
 mod timelines;
+mod timing;
 mod unattended;
 mod unreadable_state;
 mod upgraded;

@@ -239,12 +239,16 @@ fn every_listed_defect_is_still_open() {
     );
 }
 
+/// `SIM_TELL=1` prints the rules that each plan reaches.
 #[test]
 fn plans_that_failed_once_pass() {
     let mut nursery = Nursery::default();
     let mut failures = Vec::new();
     for (what, plan) in sim::regressions::plans() {
         let outcome = run(&plan, &mut nursery, false);
+        if std::env::var_os("SIM_TELL").is_some() {
+            println!("{what}: {:?}", outcome.trace.reached);
+        }
         failures.extend(outcome.failed.map(|why| format!("{what}: {why}")));
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
