@@ -93,6 +93,7 @@ const OWN_THEMSELVES: &[&str] = &[
 
 /// The other parts of `Memory`, and the one path below `rules/` that may change each.
 const OWNERS: &[(&str, &str)] = &[
+    ("aborts", "give_way"),
     ("began", "decide.rs"),
     ("by_hand", "steps/by_hand.rs"),
     ("checkpoint", "housekeeping/mod.rs"),

@@ -49,6 +49,17 @@ pub fn decide_with(
                 s,
             )
         }
+        Mutation::LimitsFixed => {
+            let aborts = Default::default();
+            decide(
+                o,
+                &Memory {
+                    aborts,
+                    ..m.clone()
+                },
+                s,
+            )
+        }
         Mutation::TriedBackupTrusted => {
             let mut m = m.clone();
             m.own_wal.leads_with(None);

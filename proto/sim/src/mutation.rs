@@ -2,6 +2,7 @@
 //! simulated agent or in what it hands to the real core; the core itself has none.
 
 use super::aimed;
+use super::defects::schedules;
 use super::faults::Kind;
 use super::run::{Nursery, Plan, Shape};
 
@@ -76,6 +77,8 @@ mutations! {
     NamesakeTrusted = "a record with our name is ours, wherever it was written",
     AnswerUnchecked = "whoever responds at a member's address is that member",
     RestoreUnnoticed = "a /sync that was restored from a snapshot counts",
+    // Giving way.
+    LimitsFixed = "every leader gives way after the same time, however many did so before",
     // Operators' requests.
     ScheduledCounts = "a switchover that is scheduled for later counts in an election",
     OverrideImplied = "any manual failover makes a member lead that the leader does not ask",
@@ -109,6 +112,10 @@ impl Mutation {
         let random = match self {
             Self::VotersStayConnected => Some(Plan::of_seed(seed).with_unattended_primary(1)),
             Self::TimelineGuessed => Some(Plan::of_seed(seed).with_failed_measurements(1)),
+            Self::LimitsFixed => Some(Plan {
+                seed,
+                ..schedules::slow_promotions(3, "quorum")
+            }),
             Self::SenderTrusted => Some(Plan::isolated_with_foreigner(seed)),
             Self::TriedBackupTrusted => Some(Plan::of_seed(seed).with_tried_backup(1)),
             _ => None,

@@ -44,6 +44,7 @@ const UNATTENDED: Conditions = Conditions {
     fencing: 0,
     saturated: false,
     etcd_later: 0,
+    promotion: 0,
     impatient: false,
     rejecting: false,
 };

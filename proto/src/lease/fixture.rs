@@ -28,6 +28,7 @@ pub fn record() -> LeaseRecord {
         api_url: None,
         challenger: None,
         final_position: None,
+        aborts: 0,
     }
 }
 

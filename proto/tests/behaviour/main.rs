@@ -9,6 +9,7 @@ mod cloning;
 mod failsafe;
 mod fixture;
 mod following;
+mod giving_way;
 mod handover;
 mod hanging;
 mod heartbeats;

@@ -171,6 +171,7 @@ pub fn record(length: Duration) -> LeaseRecord {
         api_url: None,
         challenger: None,
         final_position: None,
+        aborts: 0,
     }
 }
 

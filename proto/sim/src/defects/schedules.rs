@@ -160,3 +160,11 @@ pub fn leader_reaches_only_the_agents() -> Plan {
         &[(FlapPg, LEADER, 0, 90_000), (CutEtcd, LEADER, 200, 90_000)],
     )
 }
+
+/// The leader reboots, and each promotion takes longer than twice `ttl`.
+pub fn slow_promotions(nodes: usize, sync: &'static str) -> Plan {
+    let shape = Shape::of(&DEFAULTS, nodes, sync);
+    let mut plan = Plan::written(shape, &[(PowerLoss, LEADER, 0, 20_000)]);
+    plan.conditions.promotion = 70 * SEC;
+    plan
+}

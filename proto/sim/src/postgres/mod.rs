@@ -384,7 +384,7 @@ impl World {
             0
         };
         let replays = replays.max(if behind { SEC + backlog } else { 0 });
-        let took = self.rng.u64(20..120) * MS + replays;
+        let took = self.rng.u64(20..120) * MS + replays + self.conditions.promotion;
         if !behind {
             let wait = self.rng.u64(0..15 * MS);
             self.pg_after(n, wait, Step::EndReceiver);

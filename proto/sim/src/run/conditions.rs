@@ -23,6 +23,8 @@ pub struct Conditions {
     pub impatient: bool,
     /// Machines are isolated by a firewall that rejects packets, instead of one that drops them.
     pub rejecting: bool,
+    /// How much longer every promotion takes, without any progress that the agent could see.
+    pub promotion: T,
 }
 
 impl Conditions {
@@ -39,6 +41,7 @@ impl Conditions {
             unattended: true,
             saturated: seconds % 5 == 1,
             etcd_later: 0,
+            promotion: 0,
             impatient: rng.clone().fork().fork().bool(),
             rejecting: rng.clone().fork().fork().fork().u32(0..4) == 0,
             stranded: rng.clone().u32(0..8) == 0,

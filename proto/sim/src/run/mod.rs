@@ -272,7 +272,10 @@ fn more_patience(world: &World, plan: &Plan) -> T {
     let reverted = u64::from(plan.has_older_disks()) * 30 * SEC;
     // A name that a foreign client has used confirms nothing for `ttl` after that client has gone.
     let barred = u64::from(plan.has(Kind::Foreigner) && world.config.synchronous_mode_strict) * ttl;
+    // The aborted promotions take less than twice as long as the one that ends, and each is followed by an election.
+    let slow = 4 * plan.conditions.promotion;
     reverted
+        + slow
         + barred
         + deleted
         + refused

@@ -6,6 +6,7 @@ mod coincidences;
 mod defaults;
 mod fixed;
 mod foreigners;
+mod giving_way;
 mod hold;
 mod large;
 mod leftovers;

@@ -51,6 +51,7 @@ impl Claimant<'_> {
                 .then_some(super::failsafe::ANNOUNCEMENT_MS),
             challenger: None,
             final_position: None,
+            aborts: 0,
         }
     }
 }

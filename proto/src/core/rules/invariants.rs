@@ -193,9 +193,12 @@ impl Checked<'_> {
             && d.standing.lease_until.is_some()
             && self.is_managed()
             && !limit.is_zero()
-            && m.server
-                .starting_since()
-                .is_some_and(|since| o.now >= since + limit)
+            && m.server.starting_since().is_some_and(|since| {
+                o.now
+                    >= since
+                        + m.aborts
+                            .stretch(limit, s.cluster.native.patience.duration())
+            })
     }
 
     fn searches(&self) -> bool {

@@ -84,6 +84,13 @@ pub struct LeaseRecord {
     /// The timeline and end of WAL of the previous leader, if it shut down cleanly.
     #[serde(rename = "final", default, skip_serializing_if = "Option::is_none")]
     pub final_position: Option<(Timeline, Lsn)>,
+    /// In a released record: how many leaders in a row gave way before their primary had worked.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub aborts: u32,
+}
+
+fn is_zero(count: &u32) -> bool {
+    *count == 0
 }
 
 /// [`LeaseRecord`] with its etcd metadata.

@@ -34,6 +34,7 @@ fn record(seq: u64) -> LeaseRecord {
         api_url: None,
         challenger: None,
         final_position: None,
+        aborts: 0,
     }
 }
 

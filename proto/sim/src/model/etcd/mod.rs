@@ -192,6 +192,7 @@ impl Rec {
             api_url: None,
             challenger: None,
             final_position: None,
+            aborts: 0,
         }
     }
 

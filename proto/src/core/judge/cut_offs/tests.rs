@@ -50,6 +50,7 @@ fn native(record_owner: &str, history: &str, published: u32) -> ClusterView {
         api_url: None,
         challenger: None,
         final_position: None,
+        aborts: 0,
     };
     let mut keys = members(record_owner, published, true);
     keys.push(("record".into(), record.to_value()));

@@ -36,8 +36,12 @@ pub fn findings(cx: &Context) -> impl Iterator<Item = Finding> + use<> {
         slow_start,
         unreadable,
     ];
-    let automatic = rows.map(|row| row(cx).filter(|_| !cx.paused()));
-    // This one also serves an operator's request, so it applies in pause.
+    let patience = cx.settings.cluster.native.patience.duration();
+    // A crash has no start from which a longer limit could count, so after an abort it becomes a slow start.
+    let stretched =
+        |(cause, since, limit)| (cause, since, cx.memory.aborts.stretch(limit, patience));
+    let automatic = rows.map(|row| row(cx).filter(|_| !cx.paused()).map(stretched));
+    // This one also serves an operator's request, so it applies in pause. It does not release the lock.
     automatic.into_iter().chain([hung_restart(cx)]).flatten()
 }
 

@@ -1,12 +1,11 @@
 //! A leader whose PostgreSQL does not serve clients gives way to another member. The steps are the same for every
 //! cause: wait for its time limit, query the members, choose a successor, stop, and release the lock. Without a
-//! successor, or without etcd, the leader keeps trying.
+//! successor, or without etcd, the leader keeps trying. The limits grow with each of the [`aborts`].
 
+mod aborts;
 mod causes;
 mod crash;
 mod stuck;
-
-pub use crash::take_note;
 
 use self::causes::Cause;
 use super::context::Context;
@@ -19,6 +18,12 @@ use crate::core::seen::{SteppingDown, Task};
 use crate::dcs::Trouble;
 use crate::ids::MemberName;
 use crate::time::MonoTime;
+
+/// Notes how earlier leaders have ended. Runs before the rules in every decision.
+pub fn take_note(cx: &mut Context) {
+    crash::take_note(cx);
+    aborts::take_note(cx);
+}
 
 pub fn decide(cx: &mut Context) -> Option<Reason> {
     if cx.tenure().is_none() || !cx.seen.dcs.confirmed || cx.memory.bootstrap.is_made() {
@@ -36,7 +41,12 @@ pub fn decide(cx: &mut Context) -> Option<Reason> {
         }
         cx.wake_in(peers::FRESH);
         match successor::search(cx, |cx, round| choose(cx, round, cause)) {
-            Takeover::By(candidate) => leave(cx, cause, since, candidate),
+            Takeover::By(candidate) => {
+                if cause != Cause::HungRestart {
+                    cx.memory.aborts.give_way();
+                }
+                leave(cx, cause, since, candidate)
+            }
             // Crash recovery does not begin until the responses are there.
             Takeover::Asking if cause == Cause::Crash => Some(Reason::CrashAsk),
             Takeover::Asking | Takeover::Nobody => None,

@@ -113,6 +113,9 @@ pub fn order(cx: &mut Context, shutdown: Option<(Timeline, Lsn)>) {
         // After a clean shutdown the release writes `/status`, which the next election reads.
         let mut current = view.clone();
         current.status.confirmed = older_data::to_publish(cx);
+        if let Some(entry) = &mut current.record {
+            entry.record.aborts = cx.memory.aborts.total();
+        }
         let mut txn = transactions::release(&current, cx.settings, shutdown);
         let heirs = heirs::at_release(cx, view);
         if !heirs.is_empty() {

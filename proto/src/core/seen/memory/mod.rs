@@ -7,6 +7,7 @@
 //!
 //! Three events concern several parts at once: [`Memory::we_lead`], [`Memory::another_leads`] and [`Memory::is_up`].
 
+mod aborts;
 mod bootstrap;
 mod doubt;
 mod etcd;
@@ -31,6 +32,7 @@ mod stream;
 mod suspicion;
 mod sync;
 
+pub use aborts::Aborts;
 pub use bootstrap::Bootstrap;
 pub use doubt::Doubt;
 pub use etcd::{EtcdProgress, RecordRead};
@@ -156,6 +158,9 @@ pub struct Memory {
     /// When a leader last failed, if no leader has handed over cleanly since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader_failed_at: Option<MonoTime>,
+    /// The leaders in a row that gave way before they had worked.
+    #[serde(default)]
+    pub aborts: Aborts,
     /// The state of pausing and resuming the poolers.
     #[serde(default, skip_serializing_if = "ClientHold::is_empty")]
     pub hold: ClientHold,
