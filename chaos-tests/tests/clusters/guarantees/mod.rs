@@ -10,6 +10,7 @@ mod elections;
 mod etcd_elections;
 mod failsafe;
 mod full_leaders;
+mod giving_way;
 mod host_names;
 mod local_logins;
 mod lost_etcd;

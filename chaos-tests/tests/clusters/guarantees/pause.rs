@@ -1,11 +1,12 @@
 //! Members that fail during a pause.
 
 use super::quorum;
-use crate::networked::scene;
+use crate::networked::{BEYOND_TTL, scene};
 use anyhow::ensure;
 use chaos_tests::Fault;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
+use std::time::Duration;
 
 #[test]
 fn a_switchover_without_the_agent_of_a_voter_leaves_a_leader() {
@@ -31,6 +32,35 @@ fn a_primary_that_vanished_in_pause_is_replaced_before_wal_receiver_timeout() {
         scene.member(0)?.lose()?;
         scene.cluster.patch(json!({ "pause": null })).await?;
         scene.writes_on(&[1]).await
+    });
+}
+
+#[test]
+fn a_primary_without_a_rival_keeps_running_when_the_pause_ends_as_it_returns() {
+    scene(3, json!({}), async |scene| {
+        scene.cluster.ctl_ok(&["pause", "--wait"]).await?;
+        let returns = async {
+            scene.cut_off(0)?;
+            tokio::time::sleep(BEYOND_TTL).await;
+            // The primary's agent reads this before anything else.
+            let resume = json!({ "pause": null });
+            let answer = scene
+                .member(1)?
+                .ask("PATCH", "/config", Some(&resume))
+                .await?;
+            ensure!(answer.status == 200, "{answer:?}");
+            scene.network.heal()?;
+            let leads = |key: &Value| key["role"] == "primary" && key["pause"] != true;
+            scene
+                .cluster
+                .key_until("members/node1", "a primary", leads)
+                .await?;
+            Ok(())
+        };
+        scene
+            .primary_survives(Duration::from_secs(10), returns)
+            .await?;
+        scene.finish().await
     });
 }
 
