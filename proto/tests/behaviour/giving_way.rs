@@ -72,13 +72,13 @@ fn each_abort_doubles_the_limit_of_every_cause() {
     let causes: [(Fault, &str, [u64; 3]); 4] = [
         (promotes, "promotion-stuck", [30, 60, 120]),
         (stalls, "step-aside", [30, 60, 120]),
-        (starts, "start-too-slow", [300, 600, 1200]),
+        (starts, "start-too-slow", [100, 200, 400]),
         (cannot_read, "release-no-data", [2, 8, 16]),
     ];
     for (fault, rule, limits) in causes {
         for (aborts, limit) in [None, Some(1), Some(2)].into_iter().zip(limits) {
             let gives_way = |seconds| {
-                let leader = leader(after(aborts), "{}", json!({}));
+                let leader = leader(after(aborts), "{}", json!({"primary_start_timeout": 100}));
                 leader.with(|scene| fault(scene, seconds)).job().0 == rule
             };
             let found = [limit - 1, limit].map(gives_way);

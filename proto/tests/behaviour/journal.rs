@@ -33,7 +33,8 @@ const WRITTEN: &str = r#"{
     "logged_garbled": {"record": 70}, "failsafe_members": {"b": "http://b"}, "time_forgotten": 71, "arm_ordered": 72,
     "unlocked_since": 85, "compared_with": ["b", 86], "checkpoint_needed": [87, 88],
     "stream": {"position": 89, "moved_at": 90}, "contact_at": 91, "request_read_at": 92,
-    "commits_locally": true, "open_at": 93, "leader_failed_at": 94
+    "commits_locally": true, "open_at": 93, "leader_failed_at": 94,
+    "aborts": {"count": 95, "works": ["b", 96], "has_worked": true, "is_aborting": true}
 }"#;
 
 fn object(text: &str) -> Map<String, Value> {
