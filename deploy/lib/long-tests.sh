@@ -70,8 +70,11 @@ long_random_faults() {
 }
 
 long_stories() {
+    local status=0
     patroni_binaries && release_programs || return
-    chaos compare --stories 24 --only-worse --logs target/logs/stories
+    chaos compare --cases --logs target/logs/stories || status=1
+    chaos compare --stories 24 --only-worse --logs target/logs/stories || status=1
+    return "$status"
 }
 
 # The servers' version matters here, not the optimisation, so this part shares the build of the other tiers.

@@ -1,7 +1,7 @@
 //! The story of a seed.
 
 use super::habits::Habit;
-use super::story::{Act, Commits, Condition, Etcd, Event, Step, Story};
+use super::story::{Act, Commits, Condition, Etcd, Event, Lasting, Step, Story};
 use crate::wire::Wire;
 use clap::ValueEnum;
 use fastrand::Rng;
@@ -18,6 +18,14 @@ const COMMON: [Event; 7] = [
     Event::Switchover,
 ];
 
+/// The events and habits that only the named cases have, or only the stories with a lasting condition.
+const SPECIAL_EVENTS: [Event; 3] = [
+    Event::StandbyCopied,
+    Event::OnlyStandbysReturn,
+    Event::Nothing,
+];
+const SPECIAL_HABITS: [Habit; 2] = [Habit::LinkedLog, Habit::Delayed];
+
 fn one_of<T: Copy>(rng: &mut Rng, all: &[T]) -> T {
     *rng.choice(all).expect("no list of choices is empty")
 }
@@ -28,7 +36,7 @@ fn one_in(rng: &mut Rng, number: u8) -> bool {
 
 impl Story {
     /// A story of three to six conditions and events. Of three seeds in a row, one has the recommended layout, and one
-    /// has Patroni's defaults.
+    /// has Patroni's defaults. An even seed has a lasting condition.
     pub fn of_seed(seed: u64) -> Self {
         let rng = &mut Rng::with_seed(seed);
         let mut story = Self {
@@ -36,13 +44,16 @@ impl Story {
             commits: one_of(rng, Commits::value_variants()),
             etcd: one_of(rng, &[Etcd::Apart, Etcd::Apart, Etcd::OnMembers]),
             habits: Habit::value_variants().to_vec(),
+            lasting: Vec::new(),
             wire: Wire {
                 delay: Duration::from_millis(one_of(rng, &[0, 0, 0, 1, 5, 15])),
                 loss_percent: one_of(rng, &[0, 0, 0, 0, 1, 2]),
             },
             acts: Vec::new(),
         };
-        story.habits.retain(|_| one_in(rng, 4));
+        story
+            .habits
+            .retain(|habit| !SPECIAL_HABITS.contains(habit) && one_in(rng, 4));
         let of_layout = [Habit::NoRewind, Habit::RemovesData, Habit::Failsafe];
         match seed % 3 {
             0 => {
@@ -64,7 +75,31 @@ impl Story {
             left -= act.conditions.len() + act.steps.len();
             story.acts.push(act);
         }
+        if seed.is_multiple_of(2) {
+            story.draw_lasting(rng);
+        }
         story
+    }
+
+    /// Adds a lasting condition, and what it needs to have an effect.
+    fn draw_lasting(&mut self, rng: &mut Rng) {
+        let mut all = Lasting::value_variants().to_vec();
+        // Most events need a leader and a standby.
+        all.retain(|one| !one.disables_a_member() || self.able_members() >= 3);
+        let lasting = one_of(rng, &all);
+        self.lasting.push(lasting);
+        if (lasting.is_of_archive() || lasting == Lasting::NoDns) && !self.has(Habit::Archive) {
+            self.habits.push(Habit::Archive);
+        }
+        if lasting == Lasting::NoDns && !self.has(Habit::HostNames) && rng.bool() {
+            self.habits.push(Habit::HostNames);
+        }
+        if lasting == Lasting::ClientsPileUp {
+            let steps = self.acts.iter_mut().flat_map(|act| &mut act.steps);
+            for step in steps.filter(|step| step.event.replaces_data()) {
+                step.event = Event::StandbyCopied;
+            }
+        }
     }
 }
 
@@ -90,7 +125,7 @@ fn act(rng: &mut Rng, most: usize) -> Act {
 
 fn step(rng: &mut Rng, fits: fn(&Event) -> bool, is_followed: bool) -> Step {
     let mut events = [Event::value_variants(), &COMMON].concat();
-    events.retain(fits);
+    events.retain(|event| fits(event) && !SPECIAL_EVENTS.contains(event));
     let event = one_of(rng, &events);
     // A machine that stays off until writes resume shows how long a failover takes.
     let stays_off = matches!(event, Event::LeaderLosesPower | Event::StandbyLosesPower)
@@ -116,6 +151,17 @@ mod tests {
             let parts: usize = story.acts.iter().map(parts).sum();
             assert!((3..=6).contains(&parts), "{story}");
             assert_eq!(story.to_string().parse().ok(), Some(story));
+        }
+    }
+
+    #[test]
+    fn every_lasting_condition_is_drawn() {
+        let stories: Vec<Story> = (0..300).map(Story::of_seed).collect();
+        for lasting in Lasting::value_variants() {
+            assert!(
+                stories.iter().any(|story| story.suffers(*lasting)),
+                "{lasting:?}"
+            );
         }
     }
 

@@ -5,7 +5,7 @@ use super::play::UNATTENDED;
 use super::stage::{Cast, Stage};
 use super::story::{Act, Event, Step};
 use crate::netns::Cut;
-use crate::{Fault, Member, http};
+use crate::{Fault, Member, http, wait};
 use anyhow::Result;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -41,9 +41,25 @@ pub async fn happen(stage: &Stage, mut cast: Cast, act: &Act) -> Result<Option<S
         if !responses.is_empty() {
             cast = cast.after_event(stage).await;
         }
-        responses.push(one(stage, cast, *step).await?);
+        let is_alone = act.steps.len() == 1 && act.conditions.is_empty();
+        responses.push(match step.event {
+            Event::Reinitialize if is_alone => replace(stage.member(cast.standby)?).await?,
+            _ => one(stage, cast, *step).await?,
+        });
     }
     Ok(responses.into_iter().next().flatten())
+}
+
+/// Requests a `reinit`, and checks that it begins. An agent may accept the request, and then keep its data.
+async fn replace(standby: &Member) -> Result<Option<String>> {
+    let old = standby.data_dir().join("old-data");
+    std::fs::write(&old, "")?;
+    if let Some(response) = request(standby, "/reinitialize", json!({})).await {
+        return Ok(std::fs::remove_file(old).map(|()| Some(response))?);
+    }
+    let is_gone = || async { (!old.exists()).then_some(()).ok_or("it stays".to_owned()) };
+    let gone = wait::until("the removal of the old data", REQUEST_LIMIT, is_gone).await;
+    Ok(gone.err().map(|error| error.to_string()))
 }
 
 async fn one(stage: &Stage, cast: Cast, step: Step) -> Result<Option<String>> {
@@ -92,6 +108,14 @@ async fn one(stage: &Stage, cast: Cast, step: Step) -> Result<Option<String>> {
         Event::StandbyReverted => older_data::revert(stage, cast.standby, age).await?,
         Event::StandbyRestored => older_data::restore(stage, cast)?,
         Event::StandbyTried => older_data::try_backup(stage, cast, age).await?,
+        Event::StandbyCopied => older_data::copy_leader(stage, cast, age).await?,
+        Event::OnlyStandbysReturn => {
+            stage.cut_power(&all)?;
+            sleep(boot).await;
+            let mut standbys = all.into_iter().filter(|index| *index != cast.leader);
+            standbys.try_for_each(|index| stage.boot(index))?;
+        }
+        Event::Nothing => sleep(step.lasts.unwrap_or(UNATTENDED)).await,
     }
     Ok(None)
 }

@@ -1,12 +1,13 @@
 //! How other people set up their hosts. The habits come from public configurations for Patroni, and from the manuals of
 //! PostgreSQL and Debian.
 
-use super::conditions;
 use super::play::RECOVERY_LIMIT;
 use super::stage::Stage;
+use super::{conditions, lasting};
 use crate::binaries::server_account;
 use crate::builder::directory;
 use crate::netns::HUB;
+use crate::workload::TABLE;
 use crate::{Cluster, Member, ports, process};
 use anyhow::{Context, Result};
 use clap::ValueEnum;
@@ -53,6 +54,10 @@ pub enum Habit {
     Tags,
     /// All sessions have timeouts for statements, locks and idleness.
     Timeouts,
+    /// `log` in the data directory links to a volume with `lost+found`.
+    LinkedLog,
+    /// The last member has `recovery_min_apply_delay: 1h`, and no tags.
+    Delayed,
 }
 
 /// `postgresql.pg_hba`. SCRAM would cost more CPU time than all the rest of a story.
@@ -110,11 +115,33 @@ pub async fn live_in(stage: &Stage) -> Result<()> {
         stage.healthy(RECOVERY_LIMIT).await?;
         conditions::set_pause(stage, false).await?;
     }
+    if stage.story.has(Habit::LinkedLog) {
+        cluster.members().iter().try_for_each(link_log)?;
+    }
+    if let Some(last) = cluster
+        .members()
+        .last()
+        .filter(|_| stage.story.has(Habit::Delayed))
+    {
+        let table = format!("SELECT to_regclass('{TABLE}') IS NOT NULL");
+        last.sql_until(&table, "t").await?;
+        let delay = json!({ "recovery_conf": { "recovery_min_apply_delay": "1h" } });
+        last.reconfigure(&json!({ "postgresql": delay })).await?;
+        last.sql_until("SHOW recovery_min_apply_delay", "1h")
+            .await?;
+    }
     // The set-up is old, so no power cut loses it.
     for member in cluster.members() {
         nix::unistd::syncfs(std::fs::File::open(member.data_dir())?)?;
     }
     Ok(())
+}
+
+fn link_log(member: &Member) -> Result<()> {
+    let volume = private_directory(&member.dir.join("log-volume"))?;
+    std::fs::create_dir(volume.join("lost+found"))?;
+    std::fs::set_permissions(volume.join("lost+found"), PermissionsExt::from_mode(0o700))?;
+    Ok(symlink(volume, member.data_dir().join("log"))?)
 }
 
 fn move_data(member: &Member) -> Result<()> {
@@ -187,7 +214,8 @@ impl Habit {
                 "idle_in_transaction_session_timeout": "10s",
                 "idle_session_timeout": "60s",
             })),
-            Self::NoLocalReplication | Self::MovedData | Self::Tags => Value::Null,
+            Self::NoLocalReplication | Self::Tags => Value::Null,
+            Self::MovedData | Self::LinkedLog | Self::Delayed => Value::Null,
         })
     }
 }
@@ -233,14 +261,15 @@ fn config_dir(member: &Member) -> Result<Value> {
 
 fn archive(cluster: &Cluster) -> Result<Value> {
     let dir = private_directory(&cluster.dir().join("archive"))?;
-    let dir = dir.display();
+    let (dir, gate) = (dir.display(), lasting::archive_gate(cluster));
+    let gate = gate.display();
     Ok(json!({ "postgresql": {
         "parameters": {
             "archive_mode": "on",
             "archive_timeout": "10s",
-            "archive_command": format!("test ! -f {dir}/%f && cp %p {dir}/%f"),
+            "archive_command": format!(". {gate}; test ! -f {dir}/%f && cp %p {dir}/%f"),
         },
-        "recovery_conf": { "restore_command": format!("cp {dir}/%f %p") },
+        "recovery_conf": { "restore_command": format!(". {gate}; cp {dir}/%f %p") },
     }}))
 }
 
@@ -266,15 +295,19 @@ fn certificate(cluster: &Cluster, member: &Member) -> Result<Value> {
     }}))
 }
 
-/// Replaces `/etc/hosts` in the mount namespace of the story.
 fn name_hosts(cluster: &Cluster) -> Result<()> {
     let mut hosts = String::from("127.0.0.1 localhost\n");
     for member in cluster.members() {
         hosts += &format!("{} {}\n", ports::host(member.rest_port), member.name);
     }
-    let file = cluster.dir().join("hosts");
-    std::fs::write(&file, hosts)?;
+    cover(cluster, "hosts", &hosts)
+}
+
+/// Replaces a file of `/etc` in the mount namespace of the story.
+pub fn cover(cluster: &Cluster, name: &str, text: &str) -> Result<()> {
+    let file = cluster.dir().join(name);
+    std::fs::write(&file, text)?;
     let mut command = Command::new("mount");
-    command.arg("--bind").arg(file).arg("/etc/hosts");
+    command.arg("--bind").arg(file).arg(format!("/etc/{name}"));
     process::tool(command, "").map(drop)
 }

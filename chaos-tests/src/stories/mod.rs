@@ -3,10 +3,13 @@
 //! A seed gives a [`Story`]. [`play`] runs it on one cluster, [`verdict`] compares two results, and [`search`] runs many
 //! stories at once, and repeats and shortens those that end worse.
 
+mod cases;
 mod conditions;
 mod draw;
 mod events;
 mod habits;
+mod lasting;
+mod name_server;
 mod older_data;
 mod operator;
 pub mod play;

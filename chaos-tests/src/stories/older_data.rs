@@ -3,9 +3,11 @@
 use super::events::BOOT;
 use super::habits::{Habit, wal_dir};
 use super::stage::{Cast, Stage, backup_source};
-use anyhow::{Result, ensure};
+use crate::{disks, process};
+use anyhow::{Context, Result, ensure};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -50,6 +52,23 @@ pub async fn try_backup(stage: &Stage, cast: Cast, age: Duration) -> Result<()> 
     let (status, output) = stage.cluster.postgres_program("vacuumdb", &analyze)?;
     ensure!(status.success(), "vacuumdb: {output}");
     stage.cluster.pg_ctl(member, &["stop"])?;
+    stage.boot(cast.standby)
+}
+
+/// Shuts the standby down for this time, and then gives it a snapshot of the leader's data.
+pub async fn copy_leader(stage: &Stage, cast: Cast, down: Duration) -> Result<()> {
+    let leader = stage.member(cast.leader)?;
+    let data = remove_data(stage, cast.standby)?;
+    sleep(down).await;
+    // A condition may have taken all connections. The copy is valid without this checkpoint, too.
+    let _ = leader.sql("CHECKPOINT").await;
+    let script = r#"cp -aLT "$0" "$1" && cd "$1" && rm -rf postmaster.pid garden.*"#;
+    let mut copy = Command::new("sh");
+    copy.args(["-c", script]).arg(leader.data_dir()).arg(data);
+    let disk = leader.disk().context("the leader has no disk")?;
+    disks::freeze(&disk)?;
+    let copied = process::tool(copy, "");
+    disks::thaw(&disk).and(copied)?;
     stage.boot(cast.standby)
 }
 

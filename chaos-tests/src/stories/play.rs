@@ -1,10 +1,11 @@
 //! Runs a story on one cluster, and measures what its clients saw.
 
 use super::conditions::Imposed;
-use super::events;
+use super::lasting::Suffered;
 use super::operator::Repair;
 use super::stage::{Cast, POLL, Stage};
 use super::story::{Act, Story};
+use super::{events, promises};
 use crate::exclusivity::{self, Delivery, DirectAck, Probes, boot_time};
 use crate::{Binaries, Ledger, checker};
 use anyhow::{Result, ensure};
@@ -19,6 +20,9 @@ const PACE: Duration = Duration::from_millis(200);
 
 /// How long a fault lasts if writes do not resume: the default `ttl` and `loop_wait`, and a promotion.
 pub(super) const UNATTENDED: Duration = Duration::from_secs(45);
+
+/// How long it lasts if writes are due meanwhile (L11).
+const DUE: Duration = Duration::from_secs(90);
 
 /// How long a cluster gets to become healthy once all faults are repaired.
 pub(super) const RECOVERY_LIMIT: Duration = Duration::from_secs(75);
@@ -38,6 +42,10 @@ pub struct Outcome {
     pub two_writers: bool,
     /// The time without writes, in seconds.
     pub outage: f64,
+    /// The part of that time after the end of the last event.
+    pub outage_afterwards: f64,
+    /// Whether writes were due, and have not returned. The story ends there.
+    pub is_overdue: bool,
     /// The response to a request that has failed.
     pub refused: Option<String>,
     /// What was still wrong when all faults had been repaired. The story ends there.
@@ -57,6 +65,9 @@ impl fmt::Display for Outcome {
         )?;
         if self.two_writers {
             f.write_str(", two writers")?;
+        }
+        if self.is_overdue {
+            f.write_str(", writes overdue")?;
         }
         if let Some(response) = &self.refused {
             write!(f, ", request failed ({response})")?;
@@ -99,11 +110,12 @@ pub async fn play(story: &Story, binaries: Binaries, logs: Option<&Path>) -> Res
 
 async fn all_acts(stage: &Stage, story: &Story) -> Result<Vec<Outcome>> {
     let (mut outcomes, mut rows) = (Vec::new(), Rows::default());
+    let mut suffered = Suffered::default();
     for act in &story.acts {
-        let mut outcome = one_act(stage, act, &mut rows).await?;
-        let is_stuck = outcome.needs_operator.is_some();
-        if is_stuck && !stage.cluster.binaries().is_patroni() {
-            outcome.repair = Some(repair(stage, &mut rows).await?);
+        let mut outcome = one_act(stage, act, &mut rows, &mut suffered).await?;
+        let is_stuck = outcome.needs_operator.is_some() || outcome.is_overdue;
+        if is_stuck && !outcome.is_overdue && !stage.cluster.binaries().is_patroni() {
+            outcome.repair = Some(repair(stage, &mut rows, &mut suffered).await?);
         }
         outcomes.push(outcome);
         if is_stuck {
@@ -113,10 +125,13 @@ async fn all_acts(stage: &Stage, story: &Story) -> Result<Vec<Outcome>> {
     Ok(outcomes)
 }
 
-async fn repair(stage: &Stage, rows: &mut Rows) -> Result<Repair> {
-    let mut repair = Repair::of(stage).await;
+async fn repair(stage: &Stage, rows: &mut Rows, suffered: &mut Suffered) -> Result<Repair> {
+    let mut repair = Repair::default();
+    if !suffered.end(stage)? || stage.healthy(RECOVERY_LIMIT).await.is_err() {
+        repair = Repair::of(stage).await;
+    }
     let probes = rows.connect(stage);
-    let primary = writer(stage, &probes).await;
+    let primary = writer(stage, &probes, UNATTENDED).await;
     rows.disconnect(probes).await;
     match primary {
         Some(index) => repair.lost = rows.newly_lost(stage, index).await?,
@@ -154,25 +169,41 @@ impl Rows {
     }
 }
 
-async fn one_act(stage: &Stage, act: &Act, rows: &mut Rows) -> Result<Outcome> {
-    let cast = Cast::of(&stage.healthy(RECOVERY_LIMIT).await?)?;
+async fn one_act(
+    stage: &Stage,
+    act: &Act,
+    rows: &mut Rows,
+    suffered: &mut Suffered,
+) -> Result<Outcome> {
+    let mut cast = Cast::of(&stage.healthy(RECOVERY_LIMIT).await?)?;
     let first = rows.connect(stage);
     ensure!(
-        writer(stage, &first).await.is_some(),
+        writer(stage, &first, UNATTENDED).await.is_some(),
         "no writes before `{act}`"
     );
-    let postmaster = stage.member(cast.leader)?.postmaster();
     let began = boot_time();
+    if suffered.begin(stage, cast).await?
+        && stage
+            .story
+            .lasting
+            .iter()
+            .any(|one| one.disables_a_member())
+    {
+        cast = Cast::of(&stage.healthy(RECOVERY_LIMIT).await?)?;
+    }
+    let postmaster = stage.member(cast.leader)?.postmaster();
     let imposed = Imposed::all(stage, cast, &act.conditions).await?;
     let refused = events::happen(stage, cast, act).await?;
-    writer(stage, &first).await;
+    let happened = boot_time();
+    let is_due = promises::writes_are_due_meanwhile(&stage.story, act);
+    let meanwhile = writer(stage, &first, if is_due { DUE } else { UNATTENDED }).await;
     imposed.lift(stage).await?;
     // A session with a machine that was off may still wait for a retransmission.
     let second = rows.connect(stage);
     let mut acks = rows.disconnect(first).await;
     let health = stage.healthy(RECOVERY_LIMIT).await;
     let mut needs_operator = health.err().map(|error| format!("{error:#}"));
-    let primary = writer(stage, &second).await;
+    let primary = writer(stage, &second, UNATTENDED).await;
     let ended = boot_time();
     acks.extend(rows.disconnect(second).await);
     let mut lost = 0;
@@ -188,15 +219,18 @@ async fn one_act(stage: &Stage, act: &Act, rows: &mut Rows) -> Result<Outcome> {
         two_writers: !exclusivity::overlap(&acks, Delivery::Late).is_zero()
             || !exclusivity::shared_timelines(&acks).is_empty(),
         outage: outage(&acks, began, ended).as_secs_f64(),
+        outage_afterwards: outage(&acks, happened, ended).as_secs_f64(),
+        is_overdue: (is_due && meanwhile.is_none())
+            || (primary.is_none() && promises::writes_are_due(&stage.story, act)),
         refused,
         needs_operator,
     })
 }
 
-/// Waits for a member that acknowledges rows; `None` after [`UNATTENDED`].
-async fn writer(stage: &Stage, probes: &Probes) -> Option<usize> {
+/// Waits for a member that acknowledges rows; `None` after the limit.
+async fn writer(stage: &Stage, probes: &Probes, limit: Duration) -> Option<usize> {
     let since = boot_time();
-    while boot_time() < since + UNATTENDED {
+    while boot_time() < since + limit {
         sleep(POLL / 2).await;
         let writes = |index: &usize| probes.acked_since(*index, since) >= ROWS_IN_A_ROW;
         if let Some(index) = stage.all().into_iter().find(writes) {

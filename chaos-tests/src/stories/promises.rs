@@ -1,7 +1,8 @@
 //! Checks the outcomes against `docs/explanation/guarantees.md`, whatever Patroni has done.
 
+use super::habits::Habit;
 use super::play::Outcome;
-use super::story::{Act, Commits, Event, Story};
+use super::story::{Act, Commits, Condition, Event, Lasting, Step, Story};
 
 /// An exception of the guarantees, which allows lost commits. None allows a second writer.
 struct Exception {
@@ -11,7 +12,7 @@ struct Exception {
     applies: fn(&Story, &Act) -> bool,
 }
 
-const EXCEPTIONS: [Exception; 4] = [
+const EXCEPTIONS: [Exception; 5] = [
     Exception {
         name: "What asynchronous commits give up",
         applies: |story, _| story.commits == Commits::Async,
@@ -20,7 +21,9 @@ const EXCEPTIONS: [Exception; 4] = [
         name: "A reverted disk",
         // A standby's old data harms only in an election.
         applies: |_, act| {
-            let is_older = act.has(Event::StandbyReverted) || act.has(Event::StandbyRestored);
+            let is_older = act.has(Event::StandbyReverted)
+                || act.has(Event::StandbyRestored)
+                || act.has(Event::StandbyCopied);
             act.has(Event::LeaderReverted) || (is_older && act.steps.len() > 1)
         },
     },
@@ -29,11 +32,49 @@ const EXCEPTIONS: [Exception; 4] = [
         applies: |_, act| act.has(Event::StandbyTried) && act.steps.len() > 1,
     },
     Exception {
+        name: "Another client with a member's name",
+        // A leader that has just started has not found the client yet.
+        applies: |story, act| story.suffers(Lasting::ForeignStandby) && act.steps.len() > 1,
+    },
+    Exception {
         name: "A manual failover",
         // In a healthy cluster, the candidate is synchronous and all voters run.
         applies: |_, act| act.has(Event::Failover) && act.conditions.len() + act.steps.len() > 1,
     },
 ];
+
+/// Whether writes must return without an operator once the act's faults are repaired, while the lasting conditions stay.
+pub fn writes_are_due(story: &Story, act: &Act) -> bool {
+    use Event::{LeaderReverted, StandbyRestored, StandbyReverted, StandbyTried};
+    let older = [
+        LeaderReverted,
+        StandbyReverted,
+        StandbyRestored,
+        StandbyTried,
+    ];
+    // The only standby that is left may need a `reinit`, or be the disabled one.
+    // On a cable that loses packets, its rewind or clone may take minutes.
+    let needed = if story.wire.loss_percent > 0 { 3 } else { 2 };
+    let lacks_standby = story.able_members() < needed || story.has(Habit::NoRewind);
+    // An agent that starts without DNS knows no address.
+    let starts = act.steps.iter().any(|step| step.event.starts_an_agent())
+        || act.conditions.contains(&Condition::Maintenance);
+    let lacks_names = starts && story.suffers(Lasting::NoDns) && story.has(Habit::HostNames);
+    let is_excused = older.iter().any(|event| act.has(*event))
+        || (story.commits == Commits::Strict && lacks_standby)
+        || lacks_names;
+    !is_excused
+}
+
+/// Whether the act leaves one machine off, and the other members must take writes without it.
+pub fn writes_are_due_meanwhile(story: &Story, act: &Act) -> bool {
+    let stays_off = |step: &Step| match step.event {
+        Event::LeaderLosesPower | Event::StandbyLosesPower => step.lasts.is_none(),
+        event => event == Event::OnlyStandbysReturn,
+    };
+    let is_alone = act.conditions.is_empty() && matches!(&act.steps[..], [one] if stays_off(one));
+    is_alone && story.able_members() >= 3 && writes_are_due(story, act)
+}
 
 /// The guarantee that garden-agent has broken in this act, if any.
 pub fn broken(story: &Story, act: &Act, outcome: &Outcome) -> Option<String> {
@@ -45,6 +86,9 @@ pub fn broken(story: &Story, act: &Act, outcome: &Outcome) -> Option<String> {
     }
     if lost > 0 && exception.is_none() {
         return Some(format!("S3: {lost} synchronous commits are lost"));
+    }
+    if outcome.is_overdue {
+        return Some(String::from("L11: writes were due, and have not returned"));
     }
     repair.failure.map(|why| format!("L15: {why}"))
 }
@@ -62,6 +106,35 @@ mod tests {
         );
         for Exception { name, .. } in EXCEPTIONS {
             assert!(pages.contains(&format!("## {name}\n")), "{name}");
+        }
+    }
+
+    #[test]
+    fn writes_are_due_unless_a_documented_limit_applies() {
+        for (text, due) in [
+            (
+                "3 on apart archive archive-hangs: leader-loses-power",
+                (true, true),
+            ),
+            ("3 on apart: paused leader-loses-power", (true, false)),
+            (
+                "3 on apart standby-agent-stopped: leader-loses-power",
+                (true, false),
+            ),
+            (
+                "2 strict apart standby-agent-stopped: restart",
+                (false, false),
+            ),
+            ("3 on apart host-names no-dns: switchover", (true, false)),
+            ("3 on apart host-names no-dns: all-reboot", (false, false)),
+        ] {
+            let story: Story = text.parse().expect("a story");
+            let act = &story.acts[0];
+            let found = (
+                writes_are_due(&story, act),
+                writes_are_due_meanwhile(&story, act),
+            );
+            assert_eq!(found, due, "{text}");
         }
     }
 

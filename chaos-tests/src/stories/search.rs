@@ -1,5 +1,6 @@
 //! Compares many stories at once. Each run is a process of its own, because it needs its own namespaces.
 
+use super::cases::{CASES, Case};
 use super::play::Outcome;
 use super::promises;
 use super::story::Story;
@@ -25,12 +26,18 @@ pub struct Search {
     /// Run this story instead, such as '3 quorum apart: standby-full leader-loses-power, switchover'. Can be repeated.
     #[arg(long, conflicts_with_all = ["stories", "seed"])]
     story: Vec<Story>,
+    /// Run the named cases in which Patroni once did better, and print both programs' pauses.
+    #[arg(long, conflicts_with_all = ["stories", "seed", "story", "only_worse"])]
+    cases: bool,
     /// The number of clusters that run at once.
     #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u32).range(1..))]
     jobs: u32,
     /// Only look for worse stories: run Patroni only as far as garden-agent has left room to do better.
     #[arg(long)]
     only_worse: bool,
+    /// Neither repeat nor shorten a story that was worse. It counts as worse at once.
+    #[arg(long)]
+    once: bool,
     /// Keep the agents' logs below this directory.
     #[arg(long, value_name = "DIR")]
     logs: Option<PathBuf>,
@@ -44,14 +51,18 @@ struct Comparison {
     verdict: Verdict,
 }
 
+fn is_broken(story: &Story, ours: &[Outcome]) -> bool {
+    let mut acts = story.acts.iter().zip(ours);
+    acts.any(|(act, ours)| promises::broken(story, act, ours).is_some())
+}
+
 impl Comparison {
     fn is_worse(&self) -> bool {
         matches!(self.verdict, Verdict::Worse(_)) || self.is_broken()
     }
 
     fn is_broken(&self) -> bool {
-        let mut acts = self.story.acts.iter().zip(&self.ours);
-        acts.any(|(act, ours)| promises::broken(&self.story, act, ours).is_some())
+        is_broken(&self.story, &self.ours)
     }
 
     fn lines(&self) -> String {
@@ -81,21 +92,17 @@ impl Search {
             nix::unistd::geteuid().is_root(),
             "stories need root, for their networks and disks"
         );
-        let mut stories: Vec<(u64, Story)> = (1..).zip(self.story.clone()).collect();
-        if stories.is_empty() {
-            let first = u64::from(self.seed.unwrap_or_else(|| fastrand::u32(..1_000_000_000)));
-            stories.extend((first..first + self.stories).map(|seed| (seed, Story::of_seed(seed))));
-        }
+        let stories = self.chosen()?;
         let next = AtomicUsize::new(0);
         let (results, received) = std::sync::mpsc::channel();
         std::thread::scope(|scope| {
             for _ in (0..self.jobs).take(stories.len()) {
                 scope.spawn(|| {
-                    while let Some((seed, story)) =
+                    while let Some((name, story)) =
                         stories.get(next.fetch_add(1, Ordering::Relaxed))
                     {
                         // The receiver outlives the threads.
-                        let _ = results.send(self.report(*seed, story));
+                        let _ = results.send(self.report(name, story));
                     }
                 });
                 std::thread::sleep(STAGGER);
@@ -111,19 +118,53 @@ impl Search {
             .any(|word| words.contains(word)))
     }
 
+    /// The stories, each with its name, its seed or its number.
+    fn chosen(&self) -> Result<Vec<(String, Story)>> {
+        if self.cases {
+            let named = |case: &Case| Ok((case.name.to_owned(), case.story.parse()?));
+            return CASES.iter().map(named).collect();
+        }
+        let mut stories: Vec<(u64, Story)> = (1..).zip(self.story.clone()).collect();
+        if stories.is_empty() {
+            let first = u64::from(self.seed.unwrap_or_else(|| fastrand::u32(..1_000_000_000)));
+            stories.extend((first..first + self.stories).map(|seed| (seed, Story::of_seed(seed))));
+        }
+        let named = |(number, story): (u64, Story)| (number.to_string(), story);
+        Ok(stories.into_iter().map(named).collect())
+    }
+
     /// Prints the result of a story, and returns the word for it.
-    fn report(&self, seed: u64, story: &Story) -> &'static str {
-        let judged = self.judge(story);
+    fn report(&self, name: &str, story: &Story) -> &'static str {
+        let judged = match CASES.iter().find(|case| case.name == name) {
+            Some(case) => self.judge_case(case, story),
+            None => self.judge(story),
+        };
         let (word, text) =
             judged.unwrap_or_else(|error| ("FAILED", format!("{story}\n    {error:#}")));
-        println!("{word} {seed}: {text}");
+        println!("{word} {name}: {text}");
         word
+    }
+
+    /// A missed target is no failure, because the times depend on the machine's load.
+    fn judge_case(&self, case: &Case, story: &Story) -> Result<(&'static str, String)> {
+        let both = self.both(story, false)?;
+        let outcomes = both.ours.first().zip(both.patronis.first());
+        let (ours, patronis) = outcomes.context("the case has no act")?;
+        let (is_met, pauses) = case.judge(ours, patronis);
+        let word = match is_met {
+            _ if both.is_broken() => "BROKEN",
+            _ if both.is_worse() => "WORSE",
+            true => "on target",
+            false => "over half",
+        };
+        Ok((word, format!("{}\n        {pauses}", both.lines())))
     }
 
     fn judge(&self, story: &Story) -> Result<(&'static str, String)> {
         let first = self.both(story, self.only_worse)?;
         let word = match first.verdict {
             _ if first.is_broken() => "BROKEN",
+            Verdict::Worse(_) if self.once => "WORSE",
             Verdict::Worse(index) => match self.repeat(story, index)? {
                 Some(short) => {
                     return Ok((
@@ -168,6 +209,8 @@ impl Search {
         let ours = self.play(story, "garden-agent")?;
         let mut needed = story.clone();
         needed.acts.truncate(match only_worse {
+            // No result of Patroni excuses a broken guarantee.
+            true if is_broken(story, &ours) => 0,
             true => verdict::acts_in_doubt(story, &ours),
             false => ours.len(),
         });

@@ -1,14 +1,16 @@
 //! The cluster of a story, and its machines.
 
 use super::habits::{self, AGENT_USER, Habit};
-use super::story::{Commits, Etcd, Story};
+use super::lasting;
+use super::story::{Commits, Etcd, Lasting, Story};
 use crate::netns::{Cut, Network};
 use crate::ports::{self, Ports};
 use crate::steps::BOOTSTRAP_LIMIT;
-use crate::{Binaries, Builder, Cluster, Member, Settled, wait, workload};
+use crate::{Binaries, Builder, Cluster, Fault, Member, Settled, wait, workload};
 use anyhow::{Context, Result};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
@@ -22,6 +24,8 @@ pub struct Stage {
     pub cluster: Cluster,
     pub network: Network,
     pub story: Story,
+    /// The members whose agent stays stopped.
+    without_agent: Mutex<Vec<usize>>,
 }
 
 /// The indexes of the members that an act concerns, by their roles at its beginning.
@@ -110,11 +114,13 @@ impl Stage {
         // The clients connect to the members directly.
         cluster.haproxy().signal(Signal::SIGKILL)?;
         habits::adopt(&cluster, &story.habits)?;
+        lasting::prepare(&cluster, story)?;
         cluster.start_etcd().await?;
         let stage = Self {
             cluster,
             network,
             story: story.clone(),
+            without_agent: Mutex::default(),
         };
         stage.member(0)?.start()?;
         stage.cluster.settle(BOOTSTRAP_LIMIT).await?;
@@ -138,16 +144,36 @@ impl Stage {
         (0..self.cluster.members().len()).collect()
     }
 
-    /// Waits until every member streams from one leader, and all that can be synchronous are.
+    fn without_agent(&self) -> MutexGuard<'_, Vec<usize>> {
+        self.without_agent
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Kills the agent. No boot starts it before [`Self::allow_all_agents`].
+    pub fn stop_agent_for_good(&self, index: usize) -> Result<()> {
+        self.without_agent().push(index);
+        Fault::KillAgent(index).inject(&self.cluster)
+    }
+
+    pub fn allow_all_agents(&self) {
+        self.without_agent().clear();
+    }
+
+    /// Waits until every member with an agent streams from one leader, and all that can be synchronous are.
     pub async fn healthy(&self, limit: Duration) -> Result<Settled> {
         wait::until("a healthy cluster", limit, || async {
             sleep(POLL).await;
             let settled = self.cluster.look().await?;
-            if settled.replicas.len() + 1 < self.cluster.members().len() {
+            if settled.replicas.len() + 1 + self.without_agent().len()
+                < self.cluster.members().len()
+            {
                 return Err("an agent has exited".to_owned());
             }
             let is_tagged = self.story.has(Habit::Tags) && self.story.members > 2;
-            let voters = settled.replicas.len() - usize::from(is_tagged);
+            let has_namesake = self.story.suffers(Lasting::ForeignStandby);
+            let barred = usize::from(is_tagged) + usize::from(has_namesake);
+            let voters = settled.replicas.len().saturating_sub(barred);
             if self.story.commits == Commits::Quorum && settled.synchronous.len() < voters {
                 return Err("a standby is no voter".to_owned());
             }
@@ -217,8 +243,8 @@ impl Stage {
         }
         let member = self.member(index)?;
         match member.agent() {
-            Some(_) => Ok(()),
-            None => member.start(),
+            None if !self.without_agent().contains(&index) => member.start(),
+            _ => Ok(()),
         }
     }
 

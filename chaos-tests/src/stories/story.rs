@@ -2,7 +2,7 @@
 
 use super::habits::Habit;
 use crate::wire::Wire;
-use anyhow::{Context, Error, Result, ensure};
+use anyhow::{Context, Error, Result, bail, ensure};
 use clap::ValueEnum;
 use std::fmt;
 use std::str::FromStr;
@@ -53,6 +53,45 @@ pub enum Condition {
     StandbyLags,
 }
 
+/// A condition that begins before the first event, and lasts to the end of the story.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Lasting {
+    /// Each call of the archive takes 3 s.
+    ArchiveSlow,
+    ArchiveHangs,
+    /// Each call of the archive fails after 10 s.
+    ArchiveTimesOut,
+    ArchiveFails,
+    /// The name server is silent. The archive's commands repeat their lookup until it succeeds.
+    NoDns,
+    /// The agent is killed, and is not even started when its machine boots.
+    LeaderAgentStopped,
+    StandbyAgentStopped,
+    /// A client that is no member confirms WAL under the name of a standby.
+    ForeignStandby,
+    /// An application opens more sessions while its commits wait.
+    ClientsPileUp,
+}
+
+impl Lasting {
+    pub fn is_of_archive(self) -> bool {
+        use Lasting::{ArchiveFails, ArchiveHangs, ArchiveSlow, ArchiveTimesOut};
+        matches!(
+            self,
+            ArchiveSlow | ArchiveHangs | ArchiveTimesOut | ArchiveFails
+        )
+    }
+
+    /// Whether one member cannot confirm commits.
+    pub fn disables_a_member(self) -> bool {
+        use Lasting::{ForeignStandby, LeaderAgentStopped, StandbyAgentStopped};
+        matches!(
+            self,
+            LeaderAgentStopped | StandbyAgentStopped | ForeignStandby
+        )
+    }
+}
+
 /// A fault, or a command of an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Event {
@@ -86,6 +125,12 @@ pub enum Event {
     StandbyRestored,
     /// The standby's data is replaced by an older backup, which is first tested as a primary.
     StandbyTried,
+    /// The standby is shut down, and its data is then replaced by a snapshot of the leader's.
+    StandbyCopied,
+    /// All machines lose power, and the leader's stays off.
+    OnlyStandbysReturn,
+    /// Only the conditions act.
+    Nothing,
 }
 
 impl Event {
@@ -113,7 +158,20 @@ impl Event {
         matches!(
             self,
             Reinitialize | LeaderReverted | StandbyReverted | StandbyRestored | StandbyTried
-        )
+        ) || self == Self::StandbyCopied
+    }
+
+    /// Whether an agent starts, and has forgotten what was not on its disk.
+    pub fn starts_an_agent(self) -> bool {
+        use Event::{AllLosePower, AllReboot, LeaderLosesPower, LeaderReboots, StandbyReboots};
+        use Event::{LeaderAgentCrashes, OnlyStandbysReturn, Reinitialize, StandbyLosesPower};
+        matches!(
+            self,
+            LeaderLosesPower | StandbyLosesPower | AllLosePower | OnlyStandbysReturn
+        ) || matches!(
+            self,
+            LeaderReboots | StandbyReboots | AllReboot | LeaderAgentCrashes
+        ) || (self.replaces_data() && self != Reinitialize)
     }
 
     /// Whether the primary stops, whatever its agent does.
@@ -126,7 +184,7 @@ impl Event {
         ) || matches!(
             self,
             PostmasterCrashes | StopByHand | RestartByHand | Switchover | Failover | Restart
-        )
+        ) || self == Self::OnlyStandbysReturn
     }
 }
 
@@ -159,6 +217,7 @@ pub struct Story {
     pub(super) commits: Commits,
     pub(super) etcd: Etcd,
     pub(super) habits: Vec<Habit>,
+    pub(super) lasting: Vec<Lasting>,
     /// The cable of each member. As text: `delay=5ms loss=1%`.
     pub(super) wire: Wire,
     pub(super) acts: Vec<Act>,
@@ -167,6 +226,17 @@ pub struct Story {
 impl Story {
     pub(super) fn has(&self, habit: Habit) -> bool {
         self.habits.contains(&habit)
+    }
+
+    pub(super) fn suffers(&self, lasting: Lasting) -> bool {
+        self.lasting.contains(&lasting)
+    }
+
+    /// How many members can both lead and confirm commits.
+    pub(super) fn able_members(&self) -> usize {
+        let is_tagged = self.has(Habit::Tags) && self.members > 2;
+        let disabled = self.lasting.iter().filter(|one| one.disables_a_member());
+        usize::from(self.members).saturating_sub(disabled.count() + usize::from(is_tagged))
     }
 
     /// The same layout with other acts.
@@ -234,6 +304,9 @@ impl fmt::Display for Story {
         for habit in &self.habits {
             write!(f, " {}", name(habit))?;
         }
+        for lasting in &self.lasting {
+            write!(f, " {}", name(lasting))?;
+        }
         if !self.wire.delay.is_zero() {
             write!(f, " delay={}ms", self.wire.delay.as_millis())?;
         }
@@ -287,6 +360,7 @@ impl FromStr for Story {
             commits: parse(words.next())?,
             etcd: parse(words.next())?,
             habits: Vec::new(),
+            lasting: Vec::new(),
             wire: Wire::default(),
             acts: acts.split(',').map(str::parse).collect::<Result<_>>()?,
         };
@@ -296,9 +370,17 @@ impl FromStr for Story {
             } else if let Some(percent) = number(word, "loss=", "%")? {
                 story.wire.loss_percent = percent;
             } else {
-                story.habits.push(parse(Some(word))?);
+                match (parse(Some(word)), parse(Some(word))) {
+                    (Ok(habit), _) => story.habits.push(habit),
+                    (_, Ok(lasting)) => story.lasting.push(lasting),
+                    (Err(habit), Err(lasting)) => bail!("{habit}; and {lasting}"),
+                }
             }
         }
+        ensure!(
+            story.has(Habit::Archive) || !story.lasting.iter().any(|one| one.is_of_archive()),
+            "a fault of the archive needs the habit `archive`"
+        );
         ensure!(
             (2..=5).contains(&story.members),
             "a story has 2 to 5 members"
@@ -317,6 +399,7 @@ mod tests {
         assert_eq!(text.parse::<Story>().unwrap().to_string(), text);
         for (text, cause) in [
             ("2 on apart delay=5: restart", "the form delay=10ms"),
+            ("2 on apart archive-hangs: restart", "needs the habit"),
             ("2 on apart: restart for 3s", "restart takes no time"),
             (
                 "2 on apart: restart then paused restart",
