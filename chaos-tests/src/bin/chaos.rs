@@ -4,10 +4,12 @@
 //! chaos --minutes 60 --seed 7 --json run.json --html run.html
 //! chaos --minutes 60 --nodes 2 --long-faults
 //! chaos --minutes 60 --busy --mode on
+//! chaos --minutes 60 --soak
 //! chaos --row node-loss,network --runs 10 --mode on
 //! chaos --patroni --row node-loss --runs 5 --json patroni.json
 //! chaos report run.json patroni.json
 //! chaos compare --stories 50
+//! chaos compare --cases
 //! ```
 
 use anyhow::{Context, Result, ensure};
@@ -66,6 +68,9 @@ struct Args {
     /// Use a busy database: slow disks, bulk loads, long transactions, an archive, and more power cuts. Implies --disks.
     #[arg(long)]
     busy: bool,
+    /// Turn `garden.auto_reinit` on, add faults that need it, and fail if an operator is needed. Implies --disks.
+    #[arg(long, conflicts_with_all = ["patroni", "nodes", "long_faults", "busy"])]
+    soak: bool,
     /// Write the results to this file as JSON, and update it during the run.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
@@ -162,7 +167,8 @@ fn run(args: &Args) -> Result<bool> {
         long_faults: args.long_faults,
         rested: args.rested,
         ports: args.ports,
-        disks: args.disks || args.busy,
+        disks: args.disks || args.busy || args.soak,
+        soak: args.soak,
         busy: args.busy,
         logs: args.logs.clone(),
     };

@@ -11,8 +11,8 @@ use crate::cluster::{Cluster, Settled};
 use crate::exclusivity::boot_time;
 use crate::netns::Network;
 use crate::steps::SETTLE_LIMIT;
-use crate::{advice, wait};
-use anyhow::{Context, Result};
+use crate::{Member, advice, wait};
+use anyhow::{Context, Result, bail};
 use std::time::{Duration, Instant};
 
 /// The cluster must have been unchanged for this long before the next fault.
@@ -44,6 +44,8 @@ pub(super) struct Stage<'a> {
     /// The length of the agents' lease.
     pub(super) lease_length: Duration,
     pub(super) load: &'a Load,
+    /// If no operator may help, the time limit for a recovery.
+    pub(super) unaided_limit: Option<Duration>,
     pub(super) begun: Instant,
     pub(super) is_async: bool,
 }
@@ -99,7 +101,10 @@ impl Episode {
         check_forecast(stage, before.leader, from, &mut run).await;
         inject::heal(cluster, stage.network, held).await?;
         run.healed = stage.begun.elapsed().as_secs_f64();
-        let after = self.recover(cluster, &mut run).await?;
+        let after = match stage.unaided_limit {
+            Some(limit) => recover_unaided(cluster, limit, &mut run).await?,
+            None => self.recover(cluster, &mut run).await?,
+        };
         let last = load.writes_again().await?;
         run.settled = stage.begun.elapsed().as_secs_f64();
         run.gap_ms = load.gap(from, last).as_secs_f64() * 1e3;
@@ -262,6 +267,22 @@ impl Episode {
         if run.promotions > 1 && row.expect != Expect::Either {
             run.wrong
                 .push(format!("{} promotions for one fault", run.promotions));
+        }
+    }
+}
+
+/// Waits until the cluster is healthy, and counts the members that are cloned meanwhile.
+async fn recover_unaided(cluster: &Cluster, limit: Duration, run: &mut Run) -> Result<Settled> {
+    let logged: Vec<usize> = cluster.members().iter().map(Member::log_bytes).collect();
+    let settled = cluster.settle(limit).await;
+    for (member, from) in cluster.members().iter().zip(logged) {
+        run.reinits += usize::from(member.log_since(from).contains("pg_basebackup done"));
+    }
+    match settled {
+        Ok(settled) => Ok(settled),
+        Err(error) => {
+            let (_, explained) = cluster.ctl(&["explain"]).await?;
+            bail!("the cluster needs an operator: {error:#}\n{explained}")
         }
     }
 }

@@ -300,6 +300,7 @@ impl Chaos {
             lease: &self.lease,
             lease_length: self.options.longest_lease(),
             load,
+            unaided_limit: self.options.unaided_limit(),
             begun: self.begun,
             is_async: self.options.mode == Mode::Async,
         };
@@ -390,6 +391,11 @@ async fn build(options: &Options, network: Option<&Network>) -> Result<Cluster> 
             settings.ttl = options.ttl().as_secs();
             // The agents demand `loop_wait + 2 * retry_timeout <= ttl`.
             settings.retry_timeout = (settings.ttl - settings.loop_wait) / 2;
+            if options.soak {
+                let after = format!("{}s", options::REINIT_AFTER.as_secs());
+                settings.dynamic =
+                    json!({ "garden": { "auto_reinit": true, "auto_reinit_after": after } });
+            }
             // Callbacks hang while a certain file exists beside the member's directory.
             let hang = inject::HANG;
             let script = format!("sh -c 'while [ -e ../{hang} ]; do sleep 1; done' callback");

@@ -2,6 +2,7 @@
 
 use super::faults::{Mode, Row, all};
 use crate::Binaries;
+use crate::steps::SETTLE_LIMIT;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -13,6 +14,11 @@ const LEASE: Duration = Duration::from_secs(6);
 const TTL: Duration = Duration::from_secs(30);
 /// The shortest `ttl` that the agents accept, so that a session has as many long faults as possible.
 const TTL_MIN: Duration = Duration::from_secs(20);
+
+/// `garden.auto_reinit_after` in a soak.
+pub const REINIT_AFTER: Duration = Duration::from_secs(2);
+/// After an automatic `reinit`, a member waits so many times `garden.auto_reinit_after` for the next one.
+const REINIT_SPACING: u32 = 144;
 
 /// The options of the `chaos` program.
 #[derive(Clone, Debug)]
@@ -34,6 +40,8 @@ pub struct Options {
     pub disks: bool,
     /// Whether the database is busy, and its disks are slow.
     pub busy: bool,
+    /// Whether the members must repair themselves, with `garden.auto_reinit`.
+    pub soak: bool,
     /// The directory for the agents' logs of runs that went wrong.
     pub logs: Option<PathBuf>,
 }
@@ -58,6 +66,12 @@ impl Options {
         self.lease().max(self.ttl() * 2 / 3)
     }
 
+    /// In a soak, how long the cluster may need to recover without an operator.
+    pub fn unaided_limit(&self) -> Option<Duration> {
+        self.soak
+            .then_some(SETTLE_LIMIT + REINIT_AFTER * REINIT_SPACING)
+    }
+
     /// The faults that are possible with these options.
     pub fn rows(&self, network: bool) -> Vec<Row> {
         let all = all(self.lease()).into_iter();
@@ -77,7 +91,11 @@ impl Options {
                 !network && trouble.needs_network(),
                 "needs network namespaces",
             ),
-            (self.busy && trouble.needs_operator(), "needs an operator"),
+            (
+                (self.busy || self.soak) && trouble.needs_operator(),
+                "needs an operator",
+            ),
+            (!self.soak && trouble.needs_reinit(), "needs --soak"),
             (!self.disks && trouble.needs_disks(), "needs --disks"),
             (
                 self.binaries.is_patroni() && trouble.only_ours(),

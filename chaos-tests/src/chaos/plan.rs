@@ -10,6 +10,9 @@ const HOLD_MAX_MS: u64 = 20_000;
 /// The longest pause between two faults that are combined.
 const PAUSE_MAX_MS: u64 = 6_000;
 
+/// One of so many episodes begins with a fault that needs a new clone.
+const STRANDING_EVERY: usize = 5;
+
 /// The random numbers, and the faults to choose from.
 pub(super) struct Plan {
     dice: fastrand::Rng,
@@ -18,6 +21,8 @@ pub(super) struct Plan {
     outlast: Option<Duration>,
     /// The faults that isolate the leader and have not been used in this round yet.
     partitions: Vec<Row>,
+    /// The faults that need a new clone. An episode has at most one, because two stranded members need an operator.
+    stranding: Vec<Row>,
     episodes: usize,
 }
 
@@ -30,6 +35,11 @@ impl Plan {
             rows: rows.iter().filter(|row| row.combines()).copied().collect(),
             outlast,
             partitions: Vec::new(),
+            stranding: rows
+                .iter()
+                .filter(|row| row.trouble.needs_reinit())
+                .copied()
+                .collect(),
             episodes: 0,
         }
     }
@@ -63,6 +73,11 @@ impl Plan {
             };
             rows.push((Duration::from_millis(pause), row));
         }
+        if self.episodes.is_multiple_of(STRANDING_EVERY) && !self.stranding.is_empty() {
+            rows.first_mut()?.1 = *self.stranding.first()?;
+            self.stranding.rotate_left(1);
+        }
+        self.episodes += 1;
         let hold = Hold::For(Duration::from_millis(self.dice.u64(0..HOLD_MAX_MS)));
         Some(Episode {
             rows,
@@ -153,7 +168,9 @@ mod tests {
             let episode = plan.next().expect("an episode");
             seen.extend(episode.rows.iter().map(|(_, row)| row.name));
         }
-        let expected = rows.iter().filter(|row| row.combines());
+        let expected = rows
+            .iter()
+            .filter(|row| row.combines() || row.trouble.needs_reinit());
         assert_eq!(seen, expected.map(|row| row.name).collect());
     }
 }

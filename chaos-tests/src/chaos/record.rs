@@ -39,7 +39,7 @@ pub struct Run {
     pub back_ms: Option<f64>,
     /// Number of promotions.
     pub promotions: u64,
-    /// Number of members that needed `gardenctl reinit`, because a fault had interrupted their rewind.
+    /// Number of members that needed a new clone after the fault.
     #[serde(default)]
     pub reinits: usize,
     /// The median of the write gap should not be longer than this, in ms.

@@ -160,7 +160,7 @@ impl Row {
 
     /// Whether this fault can be combined with any other.
     pub(super) fn combines(self) -> bool {
-        !self.by_hand && self.before.is_none()
+        !self.by_hand && self.before.is_none() && !self.trouble.needs_reinit()
     }
 
     fn is_hiccup(self) -> bool {
@@ -202,6 +202,7 @@ pub fn all(lease: Duration) -> Vec<Row> {
     all.extend(servers::servers());
     all.extend(servers::handovers());
     all.extend(servers::operators());
+    all.extend(servers::stranded());
     all.extend(servers::disks());
     all.extend(older_disks::reverts());
     all

@@ -1,7 +1,7 @@
 //! Faults of PostgreSQL and of disks, and mistakes of operators.
 
 use super::{Expect, Hold, MOVED, Row, seconds};
-use crate::chaos::inject::{DiskFault, OperatorFault, ProcessFault, Trouble, Who};
+use crate::chaos::inject::{DiskFault, OperatorFault, ProcessFault, Stranded, Trouble, Who};
 use std::time::Duration;
 
 /// Faults of PostgreSQL.
@@ -176,6 +176,25 @@ pub(super) fn operators() -> Vec<Row> {
             seconds(8),
         )
         .expect(Nothing),
+    ]
+}
+
+/// Faults that `garden.auto_reinit` repairs.
+pub(super) fn stranded() -> Vec<Row> {
+    let row = |name, what, fault| Row::new(name, what, Trouble::Stranded(fault), seconds(0));
+    vec![
+        row(
+            "wal-removed",
+            "a standby is down until the leader has removed its WAL",
+            Stranded::WalRemoved,
+        )
+        .expect(Expect::Nothing),
+        row(
+            "rewind-interrupted",
+            "the primary's node is lost, and again during its rewind",
+            Stranded::RewindInterrupted,
+        )
+        .expect(Expect::Failover),
     ]
 }
 

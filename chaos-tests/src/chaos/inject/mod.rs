@@ -6,6 +6,7 @@ mod older_disk;
 mod operator;
 mod packets;
 mod processes;
+mod stranded;
 
 pub use disk::DiskFault;
 pub use etcd::EtcdFault;
@@ -14,6 +15,7 @@ pub(super) use operator::HANG;
 pub use operator::OperatorFault;
 pub use packets::PacketFault;
 pub use processes::ProcessFault;
+pub use stranded::Stranded;
 
 use crate::cluster::{Cluster, Settled};
 use crate::etcd_api;
@@ -49,6 +51,8 @@ pub enum Trouble {
     OlderDisk(OlderDisk),
     /// Something that an operator does.
     Operator(OperatorFault),
+    /// A member that needs a new clone.
+    Stranded(Stranded),
 }
 
 /// Where a fault is injected.
@@ -101,6 +105,11 @@ impl Trouble {
         )
     }
 
+    /// Whether a member needs a new clone afterwards.
+    pub fn needs_reinit(self) -> bool {
+        matches!(self, Self::Stranded(_))
+    }
+
     /// Whether the fault needs two standbys. With one it is impossible, or the same as another fault.
     pub fn needs_two_standbys(self) -> bool {
         matches!(
@@ -134,7 +143,7 @@ impl Trouble {
                 E::LeaderGone | E::LeaderStopped | E::AllStopped | E::QuorumGone | E::AllGone
             ),
             Self::Disk(_) => true,
-            Self::OlderDisk(_) | Self::Operator(_) => false,
+            Self::OlderDisk(_) | Self::Operator(_) | Self::Stranded(_) => false,
         }
     }
 
@@ -175,6 +184,7 @@ impl Trouble {
             Self::Disk(fault) => fault.inject(scene).await,
             Self::OlderDisk(fault) => fault.inject(scene).await,
             Self::Operator(fault) => fault.inject(scene).await,
+            Self::Stranded(fault) => fault.inject(scene).await,
         }
     }
 }
