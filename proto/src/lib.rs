@@ -33,6 +33,7 @@
 //! In comments, "we" is the local member. Numbers such as S3 and L1 refer to `docs/explanation/guarantees.md`.
 
 pub mod archive;
+pub mod archive_wait;
 pub mod config;
 pub mod core;
 pub mod dcs;

@@ -1,18 +1,19 @@
 //! The agent's end of a member's wrapper: follows each call of `restore_command`, and gives it up at its limit.
 
 use super::bounded::{ABSENT, FOUND, GO, STOP, is_own_user};
+use crate::clock;
 use crate::postgres::connect::source;
 use crate::postgres::context::PgContext;
-use crate::postgres::context::archive_wait::QUIET;
 use crate::postgres::pgdata::history;
 use garden_client::disk;
-use proto::time::human;
+use proto::archive_wait::QUIET;
+use proto::time::{MonoTime, human};
 use sha2::{Digest, Sha256};
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 /// The pause between two requests to an upstream that cannot supply a segment, and between two attempts to listen.
@@ -61,15 +62,13 @@ async fn follow(ctx: PgContext, mut stream: UnixStream) -> io::Result<()> {
     let (reader, mut writer) = stream.split();
     let (mut reader, mut line) = (BufReader::new(reader.take(REQUEST_LIMIT)), String::new());
     reader.read_line(&mut line).await?;
-    let (name, began, state) = (line.trim_end(), Instant::now(), &ctx.archive_wait.state);
+    let (name, began, state) = (line.trim_end(), clock::now(), &ctx.archive_wait.state);
     let (is_leaderless, is_missing, is_refused) = {
         let state = state.borrow();
-        let is_refused =
-            state.limit(began) == Some(Duration::ZERO) && state.alternative(name).is_none();
         (
             state.is_leaderless(),
             state.is_missing(name, began),
-            is_refused,
+            state.refuses(name, began),
         )
     };
     if is_missing || (is_leaderless && has_history(&ctx, name).await) {
@@ -84,18 +83,18 @@ async fn follow(ctx: PgContext, mut stream: UnixStream) -> io::Result<()> {
         if let Some(report) = report {
             state.send_modify(|state| match report {
                 FOUND => state.note_found(name),
-                ABSENT => state.note_missing(name, !is_leaderless, Instant::now()),
+                ABSENT => state.note_missing(name, !is_leaderless, clock::now()),
                 _ => {}
             });
             return Ok(());
         }
     }
     let mut begins = false;
-    state.send_modify(|state| begins = state.note_refusal(name, Instant::now()));
+    state.send_modify(|state| begins = state.note_refusal(name, clock::now()));
     if begins {
         tracing::warn!(
             "restore_command has not fetched {name} within {}: continuing without the archive for {}",
-            human(began.elapsed()),
+            human(clock::now().since(began)),
             human(QUIET)
         );
     }
@@ -117,18 +116,18 @@ async fn has_history(ctx: &PgContext, name: &str) -> bool {
 }
 
 /// Returns when the call is to be given up.
-async fn overdue(ctx: &PgContext, name: &str, began: Instant) {
+async fn overdue(ctx: &PgContext, name: &str, began: MonoTime) {
     let mut states = ctx.archive_wait.state.subscribe();
     loop {
         let (limit, alternative) = {
             let state = states.borrow_and_update();
-            (state.limit(Instant::now()), state.alternative(name))
+            (state.limit(clock::now()), state.alternative(name))
         };
         let due = async {
             let Some(limit) = limit else {
                 return std::future::pending().await;
             };
-            sleep_until(began + limit).await;
+            sleep(clock::now().until(began + limit)).await;
             while let Some(upstream) = &alternative
                 && !source::may_supply(ctx, upstream, name).await
             {

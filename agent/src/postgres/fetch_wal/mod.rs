@@ -4,7 +4,7 @@
 //!
 //! * A recovery would end at the archive's first error, so it runs the command in [`patient()`] mode.
 //! * A member would wait for an archive that it does not need. Its wrapper (`bounded`) asks the agent (`calls`), which
-//!   ends the call when `context::archive_wait` says so. The limit thus changes without a reload, and ends with the agent.
+//!   ends the call when [`proto::archive_wait`] says so. The limit thus changes without a reload, and ends with the agent.
 
 mod answer;
 mod attempt;

@@ -7,14 +7,14 @@
 //! The worst case: the archive has more unknown timelines than that, and fails during the promotion.
 
 use super::archive;
-use crate::postgres::context::archive_wait::Need;
+use crate::clock;
 use crate::postgres::fetch_wal::{Answer, answer_of};
 use crate::postgres::observe::waits;
 use crate::postgres::pgdata::history;
 use crate::postgres::shared::{JobCx, JobError, tool};
+use proto::archive_wait::Need;
 use proto::core::judge::history::UNCHECKED_TIMELINES;
 use proto::wal::Timeline;
-use tokio::time::Instant;
 
 /// Returns the number that the new timeline must exceed. Ends the job if the HA rules must reserve another.
 pub(super) async fn check(job: &JobCx, mut above: Timeline) -> Result<Timeline, JobError> {
@@ -51,7 +51,7 @@ pub(super) async fn check(job: &JobCx, mut above: Timeline) -> Result<Timeline, 
 async fn ask(job: &JobCx, restore: &str, name: &str) -> Result<Answer, JobError> {
     let (state, dir) = (&job.ctx().archive_wait.state, job.ctx().data_dir());
     let (is_missing, limit) = {
-        let (state, now) = (state.borrow(), Instant::now());
+        let (state, now) = (state.borrow(), clock::now());
         (state.is_missing(name, now), state.limit(now))
     };
     if is_missing {
@@ -77,9 +77,9 @@ async fn ask(job: &JobCx, restore: &str, name: &str) -> Result<Answer, JobError>
     });
     state.send_modify(|state| match answer {
         Answer::Found => {}
-        Answer::Missing => state.note_missing(name, false, Instant::now()),
+        Answer::Missing => state.note_missing(name, false, clock::now()),
         Answer::Error | Answer::Unusable => {
-            state.note_refusal(name, Instant::now());
+            state.note_refusal(name, clock::now());
         }
     });
     Ok(answer)
