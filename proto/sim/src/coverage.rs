@@ -50,6 +50,12 @@ const MARKS: &[(&str, &str)] = &[
         "a rewound standby could not finish its start",
     ),
     ("promotion-hangs", "a promotion waited for the archive"),
+    (
+        "restore-given-up",
+        "an agent ended a call of restore_command",
+    ),
+    ("lookup-fails", "a WAL receiver had no address"),
+    ("room-made", "a waiting session was terminated for a rewind"),
     ("reload-refused", "a reload was not carried out"),
     ("disk-reverted", "a disk went back in time"),
     ("wipe", "data was thrown away"),

@@ -83,6 +83,10 @@ mutations! {
     ScheduledCounts = "a switchover that is scheduled for later counts in an election",
     OverrideImplied = "any manual failover makes a member lead that the leader does not ask",
     RequestsKept = "a request that cannot be executed now is executed much later",
+    // Neighbours that stay broken.
+    RestoreUnlimited = "PostgreSQL waits for restore_command without a limit",
+    PinDisconnects = "a failed lookup changes the connection of a standby that streams",
+    RejoinNeedsConnection = "a member needs a free connection of the leader to rejoin",
     // Data.
     WalEndUnread = "a rewound standby waits for a source that is gone",
     TriedBackupTrusted = "a standby with WAL of its own counts, and the primary is blamed",
@@ -116,6 +120,9 @@ impl Mutation {
                 seed,
                 ..schedules::slow_promotions(3, "quorum")
             }),
+            Self::RestoreUnlimited | Self::PinDisconnects | Self::RejoinNeedsConnection => {
+                Some(Plan::of_seed(seed).with_lasting_conditions(1))
+            }
             Self::SenderTrusted => Some(Plan::isolated_with_foreigner(seed)),
             Self::TriedBackupTrusted => Some(Plan::of_seed(seed).with_tried_backup(1)),
             _ => None,

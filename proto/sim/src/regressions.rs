@@ -47,6 +47,7 @@ const UNATTENDED: Conditions = Conditions {
     promotion: 0,
     impatient: false,
     rejecting: false,
+    lasting: crate::run::Lasting::NONE,
 };
 
 /// Each regression plan with its description.

@@ -57,6 +57,10 @@ impl World {
             self.checks.writes_due_from = self.now;
         }
         let waited = self.now - self.checks.writes_due_from;
+        let has_had_no_fault = self.checks.changed_at == 0;
+        if has_had_no_fault && self.conditions.lasting.lookup.is_some() && waited > 2 * SEC {
+            self.fail("L7: commits wait, although only DNS and the archive have failed");
+        }
         // A member that the lease record does not list waits longer, because the listed members may extend the leader's
         // lease by confirming its heartbeats.
         let unnamed = nanos(self.config.timing.loop_wait()) * 5 / 4;
@@ -84,7 +88,14 @@ impl World {
 
     fn faults_are_clear_cut(&self) -> bool {
         // A member whose watchdog has failed is no candidate, but it votes.
-        let counts = |kind| is_clear_cut(kind) || kind == Kind::WatchdogFails;
+        let new = self.conditions.lasting.crowd.is_some();
+        let counts = |kind| match kind {
+            Kind::WatchdogFails => true,
+            Kind::Foreigner => new,
+            // Other programs do not limit the command.
+            Kind::RestoreHangs => new && self.faults.iter().all(|f| f.kind != Kind::Patroni),
+            _ => is_clear_cut(kind),
+        };
         let mut lasting = self.hits.keys().map(|index| self.faults[*index].kind);
         !self.config.pause
             && !self.a_primary_outlasts_the_pause()

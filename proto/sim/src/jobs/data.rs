@@ -219,7 +219,10 @@ impl World {
     pub fn rewind(&mut self, n: usize, run: &JobRun, stage: Stage, source: &Upstream) {
         let found = self.source(n, source).filter(|s| {
             let theirs = &self.nodes[*s];
-            !theirs.pg.in_recovery && theirs.disk.system == self.nodes[n].disk.system
+            let has_session = matches!(stage, Stage::Working | Stage::Waiting);
+            !theirs.pg.in_recovery
+                && theirs.disk.system == self.nodes[n].disk.system
+                && (has_session || !self.turns_members_away(*s))
         });
         let unavailable = || {
             JobEnd::Failed(Failure::SourceUnavailable(
@@ -250,12 +253,13 @@ impl World {
                 if run.cancelled {
                     return self.end_job(n, JobEnd::Cancelled);
                 }
-                if found.is_none() {
+                let Some(source) = found else {
                     return self.end_job(n, unavailable());
-                }
+                };
                 self.nodes[n].disk.signal = false;
                 self.nodes[n].disk.dir = DataDir::Unfinished("rewind".into());
-                let wait = self.rng.u64(100..1_000) * MS + self.begin_work(n);
+                let wait =
+                    self.rng.u64(100..1_000) * MS + self.begin_work(n) + self.make_room(source);
                 self.next(n, wait, Stage::Working);
             }
             Stage::Working | Stage::Waiting => {

@@ -40,6 +40,8 @@ pub struct JobRun {
     limit: T,
     /// Whether the job was ordered while the guardian had a deadline for killing PostgreSQL.
     bounded: bool,
+    /// When the request to the archive before a promotion ends, and whether with a response.
+    asked: Option<(T, bool)>,
 }
 
 const POLL: T = 20 * MS;
@@ -76,6 +78,7 @@ impl World {
             pressed: 0,
             limit: u64::MAX,
             bounded: agent.o.guardian.armed.is_some(),
+            asked: None,
         });
         self.agent_after(
             n,
@@ -391,12 +394,36 @@ impl World {
         }
     }
 
+    /// The number that the new timeline must exceed. `None` if the job waits for the archive, or has ended.
+    fn check_timeline(&mut self, n: usize, run: &JobRun, above: u32) -> Option<u32> {
+        let asked = run.asked.or_else(|| {
+            let (takes, responds) = self.asks_for_timeline(n, above)?;
+            Some((self.now + takes, responds))
+        });
+        let Some((until, responds)) = asked else {
+            return Some(above);
+        };
+        self.agent(n).job.as_mut()?.asked = asked;
+        if self.now < until {
+            self.next(n, POLL, Stage::Working);
+            return None;
+        }
+        let free = self.free_timeline(n, above, responds);
+        if free.is_none() {
+            self.end_job(n, JobEnd::Cancelled);
+        }
+        free
+    }
+
     fn promote_job(&mut self, n: usize, run: &JobRun, stage: Stage, above: u32) {
         match stage {
-            Stage::Begin => {
+            Stage::Begin | Stage::Working => {
                 if run.cancelled {
                     return self.end_job(n, JobEnd::Cancelled);
                 }
+                let Some(above) = self.check_timeline(n, run, above) else {
+                    return;
+                };
                 if self.nodes[n].pg.run != Run::Running {
                     return self.failed_job(n, "PostgreSQL does not run");
                 }

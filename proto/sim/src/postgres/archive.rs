@@ -11,7 +11,9 @@ impl World {
     /// The primary completes a segment and archives it, whether or not its standbys have received it.
     pub fn archive_wal(&mut self, n: usize) {
         let disk = &self.nodes[n].disk;
-        self.archived_wal.insert(disk.branch, disk.flush);
+        if !self.conditions.lasting.archive.fails {
+            self.archived_wal.insert(disk.branch, disk.flush);
+        }
     }
 
     /// Whether `restore_command` is set.
@@ -22,7 +24,8 @@ impl World {
     /// A standby that does not stream replays the archived WAL of its timeline, up to where an archived timeline forks.
     pub(super) fn restore_wal(&mut self, n: usize) {
         let (branch, flush) = (self.nodes[n].disk.branch, self.nodes[n].disk.flush);
-        let Some(archived) = self.archived_wal.get(&branch).filter(|_| self.restores(n)) else {
+        let fetches = self.restores(n) && !self.nodes[n].pg.unfetched.wal;
+        let Some(archived) = self.archived_wal.get(&branch).filter(|_| fetches) else {
             return;
         };
         let forks = self.archive.iter().filter_map(|b| self.branches[*b].parent);
@@ -63,8 +66,9 @@ impl World {
 
     /// Archives a history file. Like `archive_command`, it never overwrites an existing file.
     pub(super) fn archive_history(&mut self, branch: usize) {
-        if self.archived(branch, self.branches[branch].tli).is_none() {
-            self.archive.extend(Some(branch).filter(|_| self.archives));
+        let accepts = self.archives && !self.conditions.lasting.archive.fails;
+        if accepts && self.archived(branch, self.branches[branch].tli).is_none() {
+            self.archive.push(branch);
         }
     }
 
@@ -113,6 +117,14 @@ impl World {
         cluster.map(|b| self.branches[*b].tli).max().unwrap_or(0)
     }
 
+    /// The highest timeline number that this server's last calls of `restore_command` have found.
+    pub(super) fn highest_fetched(&self, n: usize) -> u32 {
+        match self.nodes[n].pg.unfetched.history {
+            true => 0,
+            false => self.highest_archived(self.nodes[n].disk.branch),
+        }
+    }
+
     /// The numeric `recovery_target_timeline` with which the agent starts a standby
     /// (`agent/src/postgres/jobs/target_timeline.rs`).
     pub fn course(&self, n: usize) -> Option<u32> {
@@ -130,7 +142,7 @@ impl World {
     pub(super) fn finds_its_way(&self, n: usize) -> bool {
         let disk = &self.nodes[n].disk;
         let target = self.nodes[n].pg.target;
-        let target = target.unwrap_or_else(|| self.highest_archived(disk.branch));
+        let target = target.unwrap_or_else(|| self.highest_fetched(n));
         let Some(goal) = self.archived(disk.branch, target) else {
             return true;
         };

@@ -90,6 +90,7 @@ impl World {
             upstream: old.upstream,
             target: old.target,
             archive_off: old.archive_off,
+            is_pinned: old.is_pinned,
             ..Pg::new()
         };
         let took = self.rng.u64(100..400) * MS + self.begin_recovery(n);

@@ -1,8 +1,10 @@
 //! PostgreSQL: WAL as a tree of branches, processes, promotion, crashes, orphans.
 
 mod archive;
+mod fetch;
 mod foreign;
 mod load;
+mod lookups;
 mod recovery;
 mod reload;
 mod sample;
@@ -58,6 +60,13 @@ pub struct Pg {
     pub target: Option<u32>,
     /// The loaded configuration lacks `restore_command`.
     pub archive_off: bool,
+    pub fetch: Option<fetch::Fetch>,
+    /// The step that is being repeated, because its calls of `restore_command` have ended.
+    pub fetched_for: Option<Step>,
+    pub unfetched: fetch::Unfetched,
+    /// `primary_conninfo` has the upstream's address, and not only its name.
+    pub is_pinned: bool,
+    pub looks_up_until: T,
     pub conn: Option<u32>,
     /// Since when the WAL receiver has been connecting. It waits for ever if the source never responds.
     pub hanging: Option<T>,
@@ -124,6 +133,11 @@ impl Pg {
             upstream: Upstream::None,
             target: None,
             archive_off: false,
+            fetch: None,
+            fetched_for: None,
+            unfetched: Default::default(),
+            is_pinned: false,
+            looks_up_until: 0,
             conn: None,
             hanging: None,
             hangs_on: None,
@@ -241,6 +255,7 @@ pub enum Step {
     EndReceiver,
     Checkpoint,
     Replayed,
+    Fetch,
 }
 
 const RECORD: u64 = 120;
@@ -315,6 +330,7 @@ impl World {
             Step::EndReceiver => self.close_receiver(n),
             Step::Checkpoint => self.checkpointed(n),
             Step::Replayed => self.replayed(n),
+            Step::Fetch => self.fetch_continues(n),
         }
     }
 
@@ -323,9 +339,9 @@ impl World {
             return;
         }
         let standby = self.nodes[n].disk.signal;
-        if standby && self.nodes[n].restore_hangs > 0 {
-            // The server runs `restore_command` before it is consistent.
-            return self.pg_after(n, HELD, Step::Up);
+        // The server runs `restore_command` before it is consistent.
+        if standby && self.waits_for_archive(n, Step::Up) {
+            return;
         }
         if standby && !self.finds_its_way(n) {
             self.cover("lost-its-way");
@@ -398,17 +414,18 @@ impl World {
         if self.nodes[n].pg.run != Run::Running {
             return;
         }
-        if self.nodes[n].restore_hangs > 0 {
-            self.cover("promotion-hangs");
+        if self.rest_of_lookup(n) > 0 {
             return self.pg_after(n, HELD, Step::Promoted);
+        }
+        if self.waits_for_archive(n, Step::Promoted) {
+            return;
         }
         self.close_receiver(n);
         self.restore_wal(n);
         self.archive_spares_the_standbys(n);
         let disk = &mut self.nodes[n].disk;
         let known = disk.max_tli.max(self.branches[disk.branch].tli);
-        let branch = disk.branch;
-        let tli = known.max(self.highest_archived(branch)) + 1;
+        let tli = known.max(self.highest_fetched(n)) + 1;
         let disk = &mut self.nodes[n].disk;
         self.branches.push(Branch {
             tli,
@@ -474,7 +491,7 @@ impl World {
             Step::OrphansGone
         };
         self.close_receiver(n);
-        self.pg_after(n, took + writes, step);
+        self.pg_after(n, took + writes + self.rest_of_lookup(n), step);
     }
 
     fn shutdown_record(&mut self, n: usize) {

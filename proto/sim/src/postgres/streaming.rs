@@ -32,7 +32,7 @@ pub struct Conn {
 const HANGS: u8 = 16;
 
 /// The size of a WAL segment in bytes. It is small, like all WAL in the simulator.
-const SEGMENT: u64 = 0x1_0000;
+pub(super) const SEGMENT: u64 = 0x1_0000;
 
 /// The bytes of WAL that a standby can receive in the time `HELD`.
 const CHUNK: u64 = 1 << 20;
@@ -59,12 +59,16 @@ impl World {
 
     pub(super) fn reconnect(&mut self, n: usize) {
         let pg = &self.nodes[n].pg;
-        let connects = pg.conn.is_some() || pg.hanging.is_some();
+        let connects = pg.conn.is_some() || pg.hanging.is_some() || self.rest_of_lookup(n) > 0;
         if pg.run != Run::Running || !pg.in_recovery || connects || pg.promoting {
             return;
         }
         let node = &self.nodes[n];
-        if node.restore_hangs == 0 && node.disk.replay == node.disk.flush {
+        if node.disk.replay == node.disk.flush {
+            // `restore_command` runs before the standby connects.
+            if self.waits_for_archive(n, Step::Reconnect) {
+                return;
+            }
             self.restore_wal(n);
         }
         let alone = Self::upstream_node(&self.nodes[n].pg.upstream).is_none();
@@ -74,15 +78,14 @@ impl World {
         if alone || self.replays_first(n) {
             return;
         }
-        if self.nodes[n].restore_hangs > 0 {
-            // `restore_command` runs before the standby connects.
-            return self.pg_after(n, HELD, Step::Reconnect);
-        }
         let node = &mut self.nodes[n];
         if node.pg.received == 0 {
             node.pg.received = node.disk.flush - node.disk.flush % SEGMENT;
         }
-        node.pg.hanging = Some(self.now);
+        if self.lookup_fails(n) {
+            return;
+        }
+        self.nodes[n].pg.hanging = Some(self.now);
         let wait = self.rng.u64(MS..8 * MS);
         self.pg_after(n, wait, Step::Connected);
     }

@@ -1,6 +1,7 @@
 //! What holds during a whole schedule, and is never repaired: the size of the database and the distance of a member.
 
 use super::super::clock::{MS, SEC, T};
+use super::Lasting;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Conditions {
@@ -23,6 +24,7 @@ pub struct Conditions {
     pub impatient: bool,
     /// Machines are isolated by a firewall that rejects packets, instead of one that drops them.
     pub rejecting: bool,
+    pub lasting: Lasting,
     /// How much longer every promotion takes, without any progress that the agent could see.
     pub promotion: T,
 }
@@ -41,6 +43,7 @@ impl Conditions {
             unattended: true,
             saturated: seconds % 5 == 1,
             etcd_later: 0,
+            lasting: Lasting::NONE,
             promotion: 0,
             impatient: rng.clone().fork().fork().bool(),
             rejecting: rng.clone().fork().fork().fork().u32(0..4) == 0,
@@ -58,6 +61,10 @@ impl std::fmt::Display for Conditions {
         if self.checkpoint > 0 {
             write!(f, ", checkpoints of {} s", self.checkpoint / SEC)?;
         }
+        if self.promotion > 0 {
+            write!(f, ", promotions of {} s", self.promotion / SEC)?;
+        }
+        write!(f, "{}", self.lasting)?;
         if self.rejecting {
             f.write_str(", firewalls reject")?;
         }

@@ -2,6 +2,7 @@
 
 mod conditions;
 mod foreigners;
+mod lasting;
 mod measurements;
 mod older_disks;
 mod plan;
@@ -11,6 +12,7 @@ mod stranded;
 mod unattended;
 
 pub use conditions::Conditions;
+pub use lasting::{Archive, Crowd, Lasting};
 pub use plan::Plan;
 pub use shape::Shape;
 
@@ -274,7 +276,9 @@ fn more_patience(world: &World, plan: &Plan) -> T {
     let barred = u64::from(plan.has(Kind::Foreigner) && world.config.synchronous_mode_strict) * ttl;
     // The aborted promotions take less than twice as long as the one that ends, and each is followed by an election.
     let slow = 4 * plan.conditions.promotion;
+    let neighbours = plan.waits_for_neighbours(nanos(world.config.native.patience.duration()));
     reverted
+        + neighbours
         + slow
         + barred
         + deleted

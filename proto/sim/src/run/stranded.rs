@@ -76,7 +76,9 @@ pub(super) fn run(world: &mut World, plan: &Plan) {
         true => FailoverRecord::overriding(&candidate),
         false => FailoverRecord::value(None, Some(&candidate), None),
     });
-    let limit = world.now + world.patience() + ttl + 2 * plan.conditions.checkpoint;
+    let neighbours = plan.waits_for_neighbours(nanos(world.config.native.patience.duration()));
+    let work = 2 * plan.conditions.checkpoint + 4 * plan.conditions.promotion;
+    let limit = world.now + world.patience() + ttl + work + neighbours;
     while world.primary().is_none() && world.failed.is_none() {
         world.run_for(SEC);
         if world.now > limit {

@@ -84,6 +84,7 @@ pub struct Agent {
     /// The contents of `garden.cluster` that are being written.
     storing: Option<Box<proto::core::seen::Remembered>>,
     pub applied: AppliedConf,
+    pub archive_wait: proto::archive_wait::State,
     pub wanted: Option<WantedConf>,
     peers: Option<Asking>,
     /// Status requests that are still open after their task has ended.
@@ -159,6 +160,7 @@ impl World {
             next_job: 0,
             storing: None,
             applied: AppliedConf::default(),
+            archive_wait: Default::default(),
             wanted: None,
             peers: None,
             late: Vec::new(),
@@ -229,6 +231,7 @@ impl World {
         o.now = now;
         o.wall = wall;
         o.dice = dice;
+        o.archive_silent = agent.archive_wait.is_quiet(now);
         if anybody && let Some(entry) = o.dcs.view.as_ref().and_then(|v| v.record.as_ref()) {
             o.postgres.wal_epoch = entry.record.epoch;
         }
@@ -286,6 +289,7 @@ impl World {
             );
             return self.fail(what);
         }
+        (agent.archive_wait).follow(o, &memory, s, &decision.standing);
         agent.m = memory;
         let remember = decision
             .standing
@@ -397,6 +401,7 @@ impl World {
     }
 
     pub fn probe(&mut self, n: usize) {
+        self.pin_address(n);
         let local = self.look_at_postgres(n);
         self.agent(n).o.postgres = local;
         let wait = self.probe_interval(n);
@@ -440,6 +445,7 @@ impl World {
     pub fn applied(&mut self, n: usize, conf: AppliedConf) {
         self.nodes[n].pg.archive_off = conf.archive_off;
         self.agent(n).applied = conf;
+        self.pin_address(n);
     }
 
     pub fn conf_state(&mut self, n: usize, standby: bool, follow: &Upstream) -> AppliedConf {

@@ -7,8 +7,8 @@ use super::super::world::{Ev, ToAgent, World};
 use super::{Agent, Asking, api_url, conn_url, index_of};
 use proto::core::judge::status;
 use proto::core::seen::{
-    FailsafeCaller, Host, Lineage, PeerAnswer, PeerStatus, RESPONSE_LIMIT, StoredGrant, Task,
-    TaskResult, Upstream,
+    FailsafeCaller, Host, Lineage, OwnCheckpoint, PeerAnswer, PeerStatus, RESPONSE_LIMIT,
+    StoredGrant, Task, TaskResult, Upstream,
 };
 use proto::fence::Moment;
 use proto::ids::{MemberName, SystemId};
@@ -353,7 +353,10 @@ impl World {
             let refused = TaskResult::Refused("no login".into());
             return self.agent_after(n, wait, ToAgent::Lineage(Err(refused)));
         }
-        let own_checkpoint = self.compare_checkpoint(n, source);
+        let mut own_checkpoint = self.compare_checkpoint(n, source);
+        if own_checkpoint != OwnCheckpoint::NotCompared && self.turns_members_away(source) {
+            own_checkpoint = OwnCheckpoint::Unknown;
+        }
         let disk = &self.nodes[source].disk;
         let lineage = Lineage {
             leader,

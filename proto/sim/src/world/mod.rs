@@ -66,7 +66,7 @@ pub struct Node {
     pub refuse_promotions: u32,
     /// Faults during which it refuses all of them.
     pub script_fails: u32,
-    /// `restore_command` does not return: nothing is restored, no start and no promotion ends.
+    /// `restore_command` does not return.
     pub restore_hangs: u32,
     /// A configuration file of PostgreSQL has an error.
     pub broken_files: u32,

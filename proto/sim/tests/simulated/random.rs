@@ -9,7 +9,8 @@
 //! seed n, so that only the timing varies. `SIM_OLDER_DISKS=k` reverts disks in one of k schedules, or with 0 in none.
 //! `SIM_LIST=1` prints the seeds that end without a leader or need an operator, to compare two versions of the rules.
 //! `SIM_TRIED_BACKUPS=k` and `SIM_MEASUREMENTS=k` do the same for backups that were tried, and for measurements that fail.
-//! `SIM_FOREIGNERS=k` adds a replication client with a member's name to one of k schedules.
+//! `SIM_FOREIGNERS=k` adds a replication client with a member's name to one of k schedules, and `SIM_LASTING=k` neighbours
+//! that stay broken.
 
 use sim::effort::{is_quick, number, threads};
 use sim::mutation::Mutation;
@@ -27,6 +28,7 @@ const OLDER_DISKS_ONE_IN: u64 = 6;
 const TRIED_BACKUPS_ONE_IN: u64 = 12;
 const UNATTENDED_ONE_IN: u64 = 8;
 const FOREIGNERS_ONE_IN: u64 = 12;
+const LASTING_ONE_IN: u64 = 0;
 const MEASUREMENTS_ONE_IN: u64 = 6;
 
 /// Enough to reach every rule.
@@ -136,8 +138,9 @@ fn plan_of(seed: u64) -> Plan {
             .with_tried_backup(number("SIM_TRIED_BACKUPS").unwrap_or(TRIED_BACKUPS_ONE_IN))
             .with_unattended_primary(number("SIM_UNATTENDED").unwrap_or(UNATTENDED_ONE_IN))
             .with_failed_measurements(number("SIM_MEASUREMENTS").unwrap_or(MEASUREMENTS_ONE_IN))
-            // Last, because the leader needs time to find it before any other fault.
+            // Late, because the leader needs time to find it before any other fault.
             .with_foreigner(number("SIM_FOREIGNERS").unwrap_or(FOREIGNERS_ONE_IN))
+            .with_lasting_conditions(number("SIM_LASTING").unwrap_or(LASTING_ONE_IN))
     }
 }
 

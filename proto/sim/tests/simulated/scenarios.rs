@@ -117,7 +117,13 @@ fn another_member_takes_over_from_a_hanging_promotion_in_every_replication_mode(
             other,
             ..on_primary(Kind::SwitchoverTo, SEC, SEC)
         };
-        scenario(&shape, &[hangs, asked], |o| {
+        let plan = Plan {
+            faults: vec![hangs, asked],
+            // Otherwise the agent would end the call.
+            mutation: Some(sim::mutation::Mutation::RestoreUnlimited),
+            ..Plan::written(shape, &[])
+        };
+        with_every_seed(plan, |o| {
             o.reached("promotion-stuck") && o.leader != Some(other)
         });
     }
