@@ -5,6 +5,7 @@ use crate::backup::Handle;
 use crate::clock;
 use crate::rest::{RestRequest, RestState};
 use garden_report::rest::Published;
+use proto::core::judge::remedy::auto_reinit;
 use proto::core::judge::senders;
 use proto::core::reason::{Cause, Diagnosis};
 use proto::core::{Decision, Reason};
@@ -65,6 +66,7 @@ impl Member {
         let standing = &decision.standing;
         let micros = clock::now().since(began).as_micros();
         let reason = self.state_log.with_trouble(self.sentence(&decision.reason));
+        let reason = auto_reinit::explained(reason, o, &self.memory.rejoin);
         let failovers = self.published.borrow().failovers;
         let replay = self.published.borrow().replay.after(&o.postgres);
         let unconfirmed = self.published.borrow().unconfirmed.after(&o.postgres);

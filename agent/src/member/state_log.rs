@@ -88,6 +88,11 @@ impl StateLog {
         tracing::info!("{}", with_advice(&sentence, advice.as_deref()));
     }
 
+    /// Why this standby gets no WAL, if that is known.
+    pub(super) fn cause(&self) -> Option<proto::core::reason::Cause> {
+        self.why.as_ref()?.cause
+    }
+
     /// Extends the state message with the reason why this standby gets no WAL, if that is known.
     pub(super) fn with_trouble(&self, sentence: Diagnosis) -> Diagnosis {
         match &self.why {

@@ -326,8 +326,13 @@ async fn carry_out_job(cx: &JobCx, job: &Job) -> Result<JobEnd, JobError> {
             follow,
             basebackup_only,
             request,
+            second_copies,
         } => {
-            let by = request.map_or(wipe::By::Agent, |_| wipe::By::Operator);
+            let by = match (request, second_copies.as_slice()) {
+                (Some(_), _) => wipe::By::Operator,
+                (None, []) => wipe::By::Agent,
+                (None, standbys) => wipe::By::AutoReinit(standbys),
+            };
             clone::again(cx, source, follow, *basebackup_only, by).await
         }
         Job::StartPrimary { timeout } => start::primary(cx, *timeout).await,

@@ -160,6 +160,9 @@ pub struct ClusterView {
     pub record_garbled: bool,
     /// `/fence/*`: the standbys that have disconnected from the leader before a failover.
     pub fences: BTreeMap<MemberName, FenceEntry>,
+    /// Whether `/procedure` exists: an upgrade or a restore has begun.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub procedure: bool,
     /// `/hold`: the poolers that are paused for a planned change of the primary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hold: Option<HoldEntry>,
@@ -249,7 +252,8 @@ impl ClusterView {
                 }
             },
             Key::Joined => self.joined = Some(JoinedRecord::parse(value, entry.modified)?),
-            Key::Procedure | Key::Rehearsal | Key::Backup | Key::BackupToken => {}
+            Key::Procedure => self.procedure = true,
+            Key::Rehearsal | Key::Backup | Key::BackupToken => {}
             Key::Hold => self.hold = Some(HoldEntry::parse(value, entry.modified)?),
             Key::Fence(name) => {
                 self.fences

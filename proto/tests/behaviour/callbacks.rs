@@ -58,6 +58,7 @@ fn reinitializing_calls_on_stop_once() {
                 follow: follows("node1"),
                 basebackup_only: false,
                 request: Some(1),
+                second_copies: Vec::new(),
             },
             phase: "basebackup".into(),
             started: NOW,

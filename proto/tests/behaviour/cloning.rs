@@ -126,6 +126,7 @@ fn a_member_whose_data_are_being_copied_is_uninitialized() {
                 follow: follows("node1"),
                 basebackup_only: false,
                 request: Some(9),
+                second_copies: Vec::new(),
             };
             scene.o.job = phase.map(|phase| RunningJob {
                 id: JobId(5),

@@ -144,6 +144,7 @@ fn a_comparison_from_before_a_reinitialization_does_not_count() {
                 follow: follows("node1"),
                 basebackup_only: false,
                 request: None,
+                second_copies: Vec::new(),
             },
             at: NOW,
             end: JobEnd::Done,

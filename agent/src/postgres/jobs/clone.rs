@@ -4,6 +4,7 @@
 //! `checkpoint`. And the directory has a marker file until the clone is complete, so that an incomplete clone is never
 //! started (S18).
 
+use super::auto_reinit;
 use super::config_copies::restore_config_copies;
 use super::fits;
 use super::flush;
@@ -78,13 +79,16 @@ pub(crate) async fn again(
     source: &Upstream,
     follow: &Upstream,
     basebackup_only: bool,
-    by: By,
+    by: By<'_>,
 ) -> Result<JobEnd, JobError> {
     // Before PostgreSQL is stopped, check that the source answers and that the data may be removed.
     check_source(job, source).await?;
     let leader = leader_of_both(job, source, follow).await;
     check_first(job, Some(source), leader, basebackup_only, by).await?;
-    lost::keep(job, leader, by, &Stop::immediate()).await?;
+    let found = lost::keep(job, leader, by, &Stop::immediate()).await?;
+    if let By::AutoReinit(_) = by {
+        auto_reinit::nothing_only_here(job, &found).await?;
+    }
     // S7: saving the WAL can take long, and the source or the leader may have failed meanwhile.
     check_source(job, source).await?;
     drop(wipe::permitted(job, leader, Change::Replace(by)).await?);
@@ -99,7 +103,7 @@ async fn check_first(
     source: Option<&Upstream>,
     witness: &Upstream,
     basebackup_only: bool,
-    by: By,
+    by: By<'_>,
 ) -> Result<(), JobError> {
     let permit = wipe::permitted(job, witness, Change::Replace(by)).await?;
     let (plan, config) = (permit.into_plan(), job.ctx().config());
@@ -159,7 +163,7 @@ async fn fill(
     follow: &Upstream,
     witness: &Upstream,
     basebackup_only: bool,
-    by: By,
+    by: By<'_>,
 ) -> Result<JobEnd, JobError> {
     let config = job.ctx().config();
     let cut_off = own_cut_off(&config.postgresql.data_dir);
@@ -189,6 +193,9 @@ async fn fill(
         };
         // Guarantee S7: overwriting the files needs the same checks as removing them.
         let permit = wipe::permitted(job, witness, Change::Replace(by)).await?;
+        if keeps_data(&method) && matches!(by, By::AutoReinit(_)) {
+            auto_reinit::note(job).await?;
+        }
         let leader = if follow.streams() { follow } else { witness };
         let pg = &config.postgresql;
         let copy = by_method(job, pg, &method, (source, leader), &conninfo, permit);

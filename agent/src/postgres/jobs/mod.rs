@@ -8,6 +8,7 @@
 //! The other modules are steps and checks of these jobs.
 
 pub(crate) mod archive;
+mod auto_reinit;
 pub(crate) mod blockers;
 pub(crate) mod bootstrap;
 pub(crate) mod clone;

@@ -5,6 +5,7 @@
 //! files, so the marker is a FIFO ([`pgdata::REWINDING_FIFO`]).
 
 use super::archive;
+use super::auto_reinit;
 use super::lost;
 use super::renumber;
 use super::replace;
@@ -24,7 +25,7 @@ use crate::postgres::shared::{JobCx, JobError, ProcessSet};
 use garden_client::postgres::causes;
 use garden_config::PostgresConfig;
 use proto::core::reason::{Cause, Diagnosis};
-use proto::core::seen::{ControlData, ControlState, Failure, JobEnd, Upstream};
+use proto::core::seen::{ControlData, ControlState, Failure, JobEnd, LeftoverKind, Upstream};
 use proto::wal::{Timeline, TimelineHistory};
 use std::ffi::OsString;
 use std::path::Path;
@@ -45,7 +46,7 @@ pub(crate) async fn run(job: &JobCx, source: &Upstream) -> Result<JobEnd, JobErr
     let limit = job.ctx().config().postgresql.pg_ctl_timeout;
     let stop = Stop::fast(Some(limit));
     // Save diverged WAL first, because the checkpoint of a shutdown or of crash recovery can remove segments.
-    lost::keep(job, source, By::Agent, &stop).await?;
+    let found = lost::keep(job, source, By::Agent, &stop).await?;
     stop::halt(job, &stop).await?;
     target_dir::repair_mode(job).await?;
     if !tells_its_timeline(&controldata::read(job.ctx()).await?) {
@@ -62,11 +63,18 @@ pub(crate) async fn run(job: &JobCx, source: &Upstream) -> Result<JobEnd, JobErr
     if let Some(why) = replace::unreadable(job, source).await? {
         return Err(replace::refusal(&why));
     }
+    let saved = match job.ctx().cluster().native.auto_reinit {
+        true => auto_reinit::is_saved(job, &found).await,
+        false => Err("garden.auto_reinit was off when the rewind began".into()),
+    };
     let mut result = Ok(());
     for room in rewind_login::TERMINATED {
         let login = Login::find(job, source).await?;
         // S7: the steps above can take long, and the source may have been demoted meanwhile.
         let permit = wipe::permitted(job, source, Change::Rewind).await?;
+        let (dir, saved) = (job.ctx().data_dir(), saved.clone());
+        job.blocking(move || pgdata::auto_reinit::note_before_rewind(&dir, &saved))
+            .await?;
         result = rewind(job, source, same_number.clone(), (&login, room), permit).await;
         let has_not_connected = matches!(
             result,
@@ -77,7 +85,26 @@ pub(crate) async fn run(job: &JobCx, source: &Upstream) -> Result<JobEnd, JobErr
             break;
         }
     }
+    if result.is_err() && job.cancel.is_cancelled() {
+        give_up(job).await?;
+    }
     result.map(|()| JobEnd::Done)
+}
+
+/// Marks a directory that the agent itself has left half rewound, as in its shutdown, as its own unfinished work. It
+/// can never start, and a clone under the checks of S7 discards no more than the rewind was allowed to.
+async fn give_up(job: &JobCx) -> Result<(), JobError> {
+    let dir = job.ctx().data_dir();
+    job.blocking(move || {
+        if !pgdata::look(&dir).half_rewound() {
+            return Ok(());
+        }
+        tracing::warn!("pg_rewind was cancelled half-way, so this member will be cloned again");
+        let what = LeftoverKind::Overwrite.text("after a cancelled pg_rewind");
+        pgdata::mark_unfinished(&dir, &what)?;
+        pgdata::clear_rewinding(&dir)
+    })
+    .await
 }
 
 /// Whether `pg_rewind` can read the last timeline from the control file. Before PostgreSQL 16 it uses only the last

@@ -93,6 +93,7 @@ struct DiskFacts {
     starting: bool,
     signal_file: bool,
     state: FoundState,
+    last_reinit: proto::core::seen::LastReinit,
     control_modified: Option<SystemTime>,
     history: Option<Newest>,
 }
@@ -112,6 +113,7 @@ impl DiskFacts {
             starting: pgdata::is_starting(dir),
             signal_file: pgdata::has_signal_file(dir),
             state: pgdata::read_state(dir),
+            last_reinit: pgdata::auto_reinit::last(dir),
             control_modified: control.and_then(|meta| meta.modified()).ok(),
             history: with_history.then(|| history::try_newest(dir)),
         };
@@ -187,6 +189,7 @@ pub async fn sample(ctx: &PgContext, state: &mut ProbeState) -> LocalPostgres {
         led: cut_off.led,
         stored_grant: KeptTime::now(cut_off.stored_grant),
         unguarded: false,
+        last_reinit: disk.as_ref().map(|d| d.last_reinit).unwrap_or_default(),
         awaits_approval: ctx.lost.awaits_approval() && ctx.cluster().native.rewind_needs_approval,
     }
 }

@@ -6,6 +6,7 @@
 //! The synchronous functions block, forever if the disk hangs. Call them through [`on_disk`], which uses another thread
 //! and a timeout.
 
+pub(crate) mod auto_reinit;
 pub mod bootstrap_rules;
 pub(crate) mod children;
 pub(crate) mod conf_line;
@@ -208,7 +209,8 @@ pub fn mark_rewinding(dir: &Path) -> io::Result<()> {
 
 /// Removes the rewind marker.
 pub fn clear_rewinding(dir: &Path) -> io::Result<()> {
-    remove_durably(&dir.join(REWINDING_FIFO))
+    remove_durably(&dir.join(REWINDING_FIFO))?;
+    auto_reinit::forget_rewind(dir)
 }
 
 /// `PG_VERSION`, for example 15.

@@ -198,6 +198,48 @@ impl Unarchived {
         has_room(&self.copies, bytes).unwrap_or(false)
     }
 
+    /// Copies aside each complete segment before `fork` that the archive is not known to have, as the data directory
+    /// is about to be given up. Fails if the copies would exceed `limit` bytes. `ledger` is an empty one of this cluster.
+    pub fn copy_all(
+        &self,
+        mut ledger: Ledger,
+        fork: Option<(Timeline, Lsn)>,
+        limit: u64,
+    ) -> io::Result<()> {
+        self.update(|stored| {
+            self.close(stored)?;
+            ledger.merge(&stored.ledger);
+            Ok(())
+        })?;
+        let size = ledger.segment_bytes();
+        // On a standby, `.done` only means "complete".
+        let mut lacking = list(&self.wal.join("archive_status"), &ledger, ".done")?;
+        lacking.retain(|file| ledger.tracks(file.timeline));
+        lacking.extend(self.ready(&ledger)?);
+        let is_shared = |file: &WalFile| {
+            let before = |(timeline, at): (Timeline, Lsn)| {
+                file.timeline <= timeline && file.segment < Some(at.0 / size)
+            };
+            file.segment.is_some() && fork.is_none_or(before)
+        };
+        lacking.retain(|file| is_shared(file) && !ledger.is_settled(*file));
+        let copied = self.copied(&ledger);
+        let lacking = &(&lacking & &list(&self.wal, &ledger, "")?) - &copied;
+        if lacking.is_empty() {
+            return Ok(());
+        }
+        if (copied.len() + lacking.len()) as u64 * size > limit {
+            let why = "it is larger than garden.unarchived_wal_max_mb";
+            return Err(io::Error::other(why));
+        }
+        self.create()?;
+        if !self.has_room((lacking.len() as u64 + 1) * size) {
+            return Err(io::Error::other("the disk has too little free space"));
+        }
+        let mut names = lacking.into_iter().map(|file| ledger.name(file));
+        names.try_for_each(|name| self.copy(&name))
+    }
+
     pub fn copy(&self, name: &str) -> io::Result<()> {
         self.copy_to(name, &self.copies.join(name))
     }

@@ -41,6 +41,7 @@ fn again_from(source: &Node) -> Job {
         follow: source.upstream(),
         basebackup_only: false,
         request: Some(1),
+        second_copies: Vec::new(),
     }
 }
 

@@ -375,6 +375,7 @@ fn the_last_copy_of_the_data_is_never_removed() {
             follow: node.upstream(),
             basebackup_only: true,
             request: Some(2),
+            second_copies: Vec::new(),
         };
         assert!(
             why(&a.job(from(&b)).await).contains("last copy"),
@@ -387,6 +388,7 @@ fn the_last_copy_of_the_data_is_never_removed() {
             follow: a.upstream(),
             basebackup_only: true,
             request: Some(1),
+            second_copies: Vec::new(),
         };
         let before = std::fs::metadata(b.data().join("PG_VERSION"))
             .expect("there")

@@ -52,6 +52,7 @@ fn reinitialize(source: &Node) -> Job {
         follow: source.upstream(),
         basebackup_only: false,
         request: Some(1),
+        second_copies: Vec::new(),
     }
 }
 

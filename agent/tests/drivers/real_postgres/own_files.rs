@@ -83,6 +83,7 @@ fn reinit(source: &Node) -> Job {
         follow: source.upstream(),
         basebackup_only: false,
         request: Some(1),
+        second_copies: Vec::new(),
     }
 }
 

@@ -84,6 +84,7 @@ fn no_data_is_removed_if_the_copy_cannot_be_made_or_is_not_allowed() {
             follow: Upstream::None,
             basebackup_only: false,
             request,
+            second_copies: Vec::new(),
         };
         let started = b.query("SELECT pg_postmaster_start_time()").await;
         let end = b.job(again(None)).await;
@@ -125,6 +126,7 @@ fn a_directory_without_a_control_file_is_removed_only_if_an_operator_asks() {
             follow: a.upstream(),
             basebackup_only: false,
             request: Some(1),
+            second_copies: Vec::new(),
         };
         assert_eq!(b.job(asked).await, JobEnd::Done);
         b.streams_from(&a).await;
@@ -226,6 +228,7 @@ fn reinit_can_clone_from_a_standby() {
             follow: a.upstream(),
             basebackup_only: false,
             request: Some(1),
+            second_copies: Vec::new(),
         };
         assert_eq!(c.job(again).await, JobEnd::Done);
         c.streams_from(&a).await;

@@ -24,6 +24,7 @@ async fn is_repaired(port: u16, extra: &str, damage: impl FnOnce(&Path)) {
         follow: a.upstream(),
         basebackup_only: false,
         request: Some(1),
+        second_copies: Vec::new(),
     };
     assert_eq!(b.job(reinitialize).await, JobEnd::Done);
     b.streams_from(&a).await;

@@ -135,6 +135,7 @@ fn a_standby_needs_only_the_replication_user() {
             follow: a.upstream(),
             basebackup_only: false,
             request: Some(1),
+            second_copies: Vec::new(),
         };
         assert_eq!(b.job(copy).await, JobEnd::Done);
         b.streams_from(&a).await;
@@ -216,6 +217,7 @@ fn a_standby_that_hangs_in_its_start_can_be_restarted_and_copied_again() {
             follow: a.upstream(),
             basebackup_only: false,
             request: Some(2),
+            second_copies: Vec::new(),
         };
         assert_eq!(b.job(copy).await, JobEnd::Done);
         b.streams_from(&a).await;

@@ -202,7 +202,7 @@ mod tests {
         "handover-prepare", "handover-stop", "handover-wait", "handover-kill", "lost-lock", "no-lock", "unguarded",
         "restart", "race-ask", "race-claim", "race-candidate", "race-leave",
         "race-backoff", "race-disconnect", "following", "change-upstream", "restart-timeline", "copy-slots", "check-lineage",
-        "rewind", "wait-checkpoint", "copy-anew", "reinitialize", "standby-leading",
+        "rewind", "wait-checkpoint", "copy-anew", "auto-reinit", "reinitialize", "standby-leading",
         "shutdown-prepare", "shutdown-stop", "shutdown-release", "shutdown-leave-sync", "shutdown-done", "suspect",
         "wait-promises", "fenced-claim", "leave-to-promised", "withdraw", "race-not-allowed", "race-not-best",
     ];

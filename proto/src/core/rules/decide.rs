@@ -13,8 +13,8 @@ use super::steps::{
     upstream,
 };
 use super::{
-    down, empty, finished, follow, give_way, handover, health, hold, housekeeping, inherit, lead,
-    lease_goal, preparation, race, rejoin, requests, reverted, shutdown,
+    auto_reinit, down, empty, finished, follow, give_way, handover, health, hold, housekeeping,
+    inherit, lead, lease_goal, preparation, race, rejoin, requests, reverted, shutdown,
 };
 use crate::config::Settings;
 use crate::core::decision::{Action, Decision, LeaseGoal, LogLevel, Standing};
@@ -50,6 +50,7 @@ pub fn decide(o: &Observation, memory: &Memory, s: &Settings) -> (Decision, Memo
     // An expired request is refused before a rule can begin to serve it. Its age depends on the leader race.
     refuse_expired_request(&mut cx);
     let reason = judge(&mut cx);
+    let reason = auto_reinit::consider(&mut cx, reason);
     // Only one task of each kind can be ordered, so the rules come before the routine work.
     close_requests(&mut cx, &reason);
     maintain(&mut cx);

@@ -116,6 +116,19 @@ fn copied(cx: &mut Context, finished: &Finished) {
     {
         cx.memory.requests.copy_ended(request);
     }
+    let dir = &cx.seen.postgres.data_dir;
+    if let (Job::Reinitialize { second_copies, .. }, JobEnd::Failed(why)) =
+        (&finished.job, &finished.end)
+        && !second_copies.is_empty()
+        && (*dir == DataDir::Initialised || dir.half_rewound())
+    {
+        let now = cx.seen.now;
+        cx.memory.rejoin.auto_reinit_refused(now, why.to_string());
+        // This is no failed start: those make a leader give up its lock.
+        if cx.alive() {
+            return;
+        }
+    }
     match finished.end {
         JobEnd::Done | JobEnd::StillStarting => {
             // The first member of a standby cluster: its keys are written next. Any other copy belongs to an existing

@@ -35,6 +35,7 @@ mod reverted;
 mod shutdown;
 
 // Work that runs in every decision, before or after the branch that `decide` chooses.
+mod auto_reinit;
 mod finished;
 mod health;
 mod housekeeping;

@@ -248,10 +248,7 @@ fn carry_out(cx: &mut Context, leader: &MemberName, found: Remedy) -> Option<Rea
         }
         // No timer is needed: the next sample after the operator's approval triggers a decision.
         Remedy::Rewind { .. } | Remedy::CopyAnew { .. } if cx.seen.postgres.awaits_approval => {
-            Some(Reason::Diverged {
-                why: format!("waiting for approval to discard commits that {leader} does not have"),
-                cause: Some(Cause::AwaitsApproval),
-            })
+            Some(awaits_approval(leader))
         }
         Remedy::Rewind { why } => Some(rewind_from(cx, leader, why)),
         Remedy::CopyAnew { why } => Some(copy_anew(cx, leader, why)),
@@ -266,6 +263,14 @@ fn carry_out(cx: &mut Context, leader: &MemberName, found: Remedy) -> Option<Rea
             let why = format!("neither pg_rewind nor reinitializing is possible or allowed: {why}");
             Some(Reason::Diverged { why, cause: None })
         }
+    }
+}
+
+/// The reason to report while `garden.rewind_needs_approval` keeps the diverged WAL.
+pub fn awaits_approval(leader: &MemberName) -> Reason {
+    Reason::Diverged {
+        why: format!("waiting for approval to discard commits that {leader} does not have"),
+        cause: Some(Cause::AwaitsApproval),
     }
 }
 

@@ -264,14 +264,7 @@ pub fn requested_reinit(cx: &mut Context, leader: &MemberName) -> Option<Reason>
     if cx.memory.requests.is_copy_done(request.id) || is_late(cx, cx.memory.requests.copy()) {
         return None;
     }
-    let leading = cx.upstream_of(leader)?;
-    let follow = upstream::target(cx, leader);
-    // The leader must be the source or the upstream, so that the job can verify that ours is not the last copy of the
-    // data.
-    let any = !request.from_leader && follow == leading;
-    let offered = upstream::offers_copy(cx, leader).filter(|_| any);
-    let source = offered.and_then(|name| cx.upstream_of(&name));
-    let source = source.unwrap_or(leading);
+    let source = upstream::source_of_reinit(cx, leader, request.from_leader)?;
     upstream::reinitialize(cx, source, leader, request.from_leader, Some(request.id));
     Some(Reason::Reinitialize)
 }

@@ -101,6 +101,9 @@ pub enum Job {
         /// The id of the operator's request, if there is one.
         #[serde(rename = "wish")]
         request: Option<u64>,
+        /// For `garden.auto_reinit`, the standbys of which one must prove to be a second copy. Otherwise empty.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        second_copies: Vec<Upstream>,
     },
     /// Start without signal files: crash recovery on the same timeline. The guardian process must
     /// already have a deadline for killing PostgreSQL.

@@ -1,5 +1,6 @@
 //! What is known: what a member sees at one moment, and what it remembers. Plain data.
 
+mod auto_reinit;
 mod jobs;
 mod leftover;
 mod memory;
@@ -11,6 +12,7 @@ mod postgres;
 mod remembered;
 mod requests;
 
+pub use auto_reinit::*;
 pub use jobs::*;
 pub use leftover::*;
 pub use memory::*;

@@ -408,6 +408,9 @@ pub struct LocalPostgres {
     /// A job has found commits that the leader lacks, and the operator has yet to allow that they are discarded.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_approval: bool,
+    /// When `garden.auto_reinit` last removed the data.
+    #[serde(default)]
+    pub last_reinit: super::LastReinit,
     /// A primary runs its crash recovery. Unlike [`Sql::Rejecting`], this excludes a shutdown.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub recovers: bool,

@@ -29,6 +29,16 @@ use tokio::time::{Instant, timeout};
 /// The timeout for the query in [`adds_wal`].
 const QUERY_LIMIT: Duration = Duration::from_secs(2);
 
+/// The WAL that only this member has.
+pub(crate) enum Found {
+    /// There is none.
+    Nothing,
+    /// The report on it.
+    Diverged(Box<Tail>),
+    /// The data directory is incomplete, or the check has failed.
+    Unknown,
+}
+
 /// Saves and counts the local WAL that `leader` lacks. A server that still writes or receives WAL is stopped first, as
 /// `stop` says. Any other server keeps running, so that table names can be looked up.
 ///
@@ -39,11 +49,11 @@ const QUERY_LIMIT: Duration = Duration::from_secs(2);
 pub(crate) async fn keep(
     job: &JobCx,
     leader: &Upstream,
-    by: By,
+    by: By<'_>,
     stop: &Stop,
-) -> Result<(), JobError> {
+) -> Result<Found, JobError> {
     let ctx = job.ctx();
-    let asks = by == By::Agent && ctx.cluster().native.rewind_needs_approval;
+    let asks = by != By::Operator && ctx.cluster().native.rewind_needs_approval;
     ctx.lost.load(ctx).await;
     match pgdata::inspect(ctx).await {
         DataDir::Initialised => {}
@@ -55,31 +65,33 @@ pub(crate) async fn keep(
         }
         // After an interrupted rewind, `pg_wal` mixes the WAL of two servers. The diverged WAL was recorded before that
         // rewind.
-        DataDir::Unfinished(_) | DataDir::Empty | DataDir::Unknown => return job.check(),
+        DataDir::Unfinished(_) | DataDir::Empty | DataDir::Unknown => {
+            return job.check().map(|()| Found::Unknown);
+        }
     }
-    let tail = match examine(job, leader, stop).await {
+    let tail = match examine(job, leader, by, stop).await {
         Ok(tail) => tail,
         Err(JobError::Failed(why) | JobError::Diagnosed(why, _))
             if !asks && !matches!(why, Failure::SourceUnavailable(_)) =>
         {
             tracing::warn!(%why, "cannot check for WAL that only this member has; none is saved");
-            None
+            return job.check().map(|()| Found::Unknown);
         }
         Err(err) => return Err(err),
     };
     job.check()?;
     let Some(mut tail) = tail else {
-        return Ok(());
+        return Ok(Found::Nothing);
     };
     tail.approved |= by == By::Operator;
     tail.awaits_approval = asks && tail.may_hold_commits() && !tail.approved;
     tail.expires = expiry(ctx.cluster().native.lost_wal_keep_days);
     let waits = tail.awaits_approval;
-    ctx.lost.put(ctx, tail).await;
+    ctx.lost.put(ctx, tail.clone()).await;
     if waits {
         return Err(JobError::Cancelled);
     }
-    Ok(())
+    Ok(Found::Diverged(Box::new(tail)))
 }
 
 /// When a new report on discarded WAL expires. It lasts at least a day, because the next job reads the operator's
@@ -90,7 +102,12 @@ fn expiry(days: u64) -> WallTime {
 }
 
 /// Returns the report on the diverged WAL, new or from an earlier attempt; `None` if no WAL has diverged.
-async fn examine(job: &JobCx, leader: &Upstream, stop: &Stop) -> Result<Option<Tail>, JobError> {
+async fn examine(
+    job: &JobCx,
+    leader: &Upstream,
+    by: By<'_>,
+    stop: &Stop,
+) -> Result<Option<Tail>, JobError> {
     let ctx = job.ctx();
     let theirs = lineage::ask(ctx, MemberName::from("leader"), leader).await;
     let theirs = theirs.map_err(|err| JobError::source(&err))?;
@@ -124,7 +141,7 @@ async fn examine(job: &JobCx, leader: &Upstream, stop: &Stop) -> Result<Option<T
             let now = count::run(job, &wal, until).await.0.tail();
             (now.commits, now.prepared) > (known.commits, known.prepared)
         };
-        let saving = save_again(job, &wal, &name, known.clone(), until);
+        let saving = save_again(job, &wal, &name, known.clone(), by, until);
         if let (false, tail) = tokio::join!(has_more, saving) {
             return Ok(Some(tail));
         }
@@ -138,11 +155,13 @@ async fn save_again(
     wal: &Diverged,
     name: &str,
     mut tail: Tail,
+    by: By<'_>,
     until: Instant,
 ) -> Tail {
-    // Save again if nothing was saved. Repeat a partial save only if an operator's approval is
-    // pending or given, because repeating it would delay every retry of a rewind.
-    let is_useful = tail.saved_bytes == 0 || (wal.whole && (tail.approved || tail.awaits_approval));
+    // Save again if nothing was saved. Repeat a partial save only if an approval or an automatic reinit depends on it,
+    // because repeating it would delay every retry of a rewind.
+    let decides = tail.approved || tail.awaits_approval || matches!(by, By::AutoReinit(_));
+    let is_useful = tail.saved_bytes == 0 || (wal.whole && decides);
     if is_useful && tail.not_kept.is_some() && tail.may_hold_commits() {
         let dir = store::root(job.ctx()).join(name);
         let saved = copy::run(job, wal, &dir, until).await;

@@ -10,12 +10,13 @@ mod plan;
 pub(crate) use plan::unescape;
 pub use plan::{Plan, empty, plan};
 
-use super::replace;
+use super::{auto_reinit, replace};
 use crate::postgres::connect::lineage;
 use crate::postgres::context::ProgramError;
 use crate::postgres::pgdata;
 use crate::postgres::pgdata::controldata::{self, ControlError};
 use crate::postgres::shared::{JobCx, JobError, ProcessSet};
+use proto::core::judge::remedy::auto_reinit::still_allowed;
 use proto::core::judge::remedy::{Allowed, Trouble};
 use proto::core::seen::{DataDir, Lineage, Upstream};
 use proto::ids::{MemberName, SystemId};
@@ -69,16 +70,18 @@ impl From<Refused> for JobError {
 
 /// Who wants the data directory to be removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum By {
+pub(crate) enum By<'a> {
     /// An operator has requested the removal.
     Operator,
     /// The agent has decided on the removal, which the configuration must allow.
     Agent,
+    /// `garden.auto_reinit`, which also needs one of these standbys as a second copy.
+    AutoReinit(&'a [Upstream]),
 }
 
 /// Empties the data directory if all safety checks pass. `leader` is queried to verify that it is
 /// another running primary of this cluster.
-pub(crate) async fn data_dir(job: &JobCx, leader: &Upstream, by: By) -> Result<(), JobError> {
+pub(crate) async fn data_dir(job: &JobCx, leader: &Upstream, by: By<'_>) -> Result<(), JobError> {
     let dir = job.ctx().data_dir();
     if job.shared.process_set() != ProcessSet::Empty || uses_it(&dir) {
         return Err(Refused::InUse.into());
@@ -86,11 +89,14 @@ pub(crate) async fn data_dir(job: &JobCx, leader: &Upstream, by: By) -> Result<(
     let Some(plan) = permitted(job, leader, Change::Replace(by)).await?.plan else {
         return job.blocking(move || pgdata::places::clear(&dir)).await;
     };
+    if let By::AutoReinit(_) = by {
+        auto_reinit::note(job).await?;
+    }
     job.phase("removing data directory").await;
     let (path, why) = (plan.dir.display(), plan.why);
     match by {
         By::Operator => tracing::info!(%path, why, "emptying the data directory"),
-        By::Agent => tracing::warn!(%path, why, "emptying the data directory"),
+        By::Agent | By::AutoReinit(_) => tracing::warn!(%path, why, "emptying the data directory"),
     }
     let config = job.ctx().config();
     job.blocking(move || {
@@ -105,9 +111,9 @@ pub(crate) async fn data_dir(job: &JobCx, leader: &Upstream, by: By) -> Result<(
 
 /// How the data would be changed.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Change {
+pub(crate) enum Change<'a> {
     /// It is removed or overwritten.
-    Replace(By),
+    Replace(By<'a>),
     /// `pg_rewind` discards the diverged part. That needs no `remove_data_directory_*` setting.
     Rewind,
 }
@@ -131,7 +137,7 @@ impl Permit {
 pub(crate) async fn permitted(
     job: &JobCx,
     leader: &Upstream,
-    change: Change,
+    change: Change<'_>,
 ) -> Result<Permit, JobError> {
     let Change::Replace(by) = change else {
         let mine = controldata::read(job.ctx()).await?.system_id;
@@ -153,17 +159,22 @@ pub(crate) async fn permitted(
     }
     let trouble = Trouble::of(&found);
     let why = match by {
-        By::Operator => "requested by an operator",
-        By::Agent => allowed(job).removal(trouble).map_err(|forbids| {
-            let path = dir.clone();
-            Refused::Owner { path, forbids }
-        })?,
+        By::Operator => Ok("requested by an operator"),
+        By::Agent => allowed(job).removal(trouble),
+        By::AutoReinit(_) => still_allowed(&job.ctx().cluster(), trouble),
     };
+    let why = why.map_err(|forbids| {
+        let path = dir.clone();
+        Refused::Owner { path, forbids }
+    })?;
     let marked = found != DataDir::Initialised;
     let mut plan = job.blocking(move || Ok(plan(&dir, marked))).await??;
     plan.why = why;
     if found.may_be_last_copy() {
         witness(job, leader, system_id(job, trouble, by).await?).await?;
+        if let By::AutoReinit(standbys) = by {
+            auto_reinit::two_copies(job, leader, standbys).await?;
+        }
     }
     Ok(Permit { plan: Some(plan) })
 }
@@ -187,7 +198,11 @@ fn uses_it(dir: &Path) -> bool {
 }
 
 /// The local system identifier. `None` if the directory is so damaged that the identifier is unknown.
-async fn system_id(job: &JobCx, trouble: Trouble, by: By) -> Result<Option<SystemId>, JobError> {
+async fn system_id(
+    job: &JobCx,
+    trouble: Trouble,
+    by: By<'_>,
+) -> Result<Option<SystemId>, JobError> {
     if trouble == Trouble::Damaged {
         return Ok(None);
     }

@@ -1,7 +1,8 @@
 //! Decides how a member rejoins a leader: it streams, waits, compares timelines, is rewound, is
-//! reinitialized, or is left to the operator. Only [`remedy`] chooses. The rules carry the choice
-//! out, and the job checks [`Allowed`] again before it removes files.
+//! reinitialized, or is left alone. Only [`remedy`] chooses. The rules carry the choice out, and the job checks
+//! [`Allowed`] again before it removes files. A member that is left alone for long enough falls to [`auto_reinit`].
 
+pub mod auto_reinit;
 pub mod divergence;
 
 use crate::config::Settings;

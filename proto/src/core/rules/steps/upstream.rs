@@ -150,7 +150,35 @@ pub fn reinitialize(
         follow,
         basebackup_only,
         request,
+        second_copies: Vec::new(),
     });
+}
+
+/// As [`reinitialize`], for `garden.auto_reinit`. Returns `None` if the leader's address is unknown.
+pub fn reinitialize_unasked(
+    cx: &mut Context,
+    leader: &MemberName,
+    second_copies: Vec<Upstream>,
+) -> Option<()> {
+    let (source, follow) = (source_of_reinit(cx, leader, false)?, target(cx, leader));
+    cx.start(Job::Reinitialize {
+        source,
+        follow,
+        basebackup_only: false,
+        request: None,
+        second_copies,
+    });
+    Some(())
+}
+
+/// The server to clone over existing data. The leader must be the source or the upstream, so that the job can verify
+/// that ours is not the last copy of the data.
+pub fn source_of_reinit(cx: &Context, leader: &MemberName, from_leader: bool) -> Option<Upstream> {
+    let leading = cx.upstream_of(leader)?;
+    let any = !from_leader && target(cx, leader) == leading;
+    let offered = offers_copy(cx, leader).filter(|_| any);
+    let offered = offered.and_then(|name| cx.upstream_of(&name));
+    Some(offered.unwrap_or(leading))
 }
 
 /// The remote source of a standby cluster.

@@ -1,5 +1,6 @@
 //! The state of the divergence check and of rewinds.
 
+use crate::core::seen::AutoReinit;
 use crate::ids::MemberName;
 use crate::time::MonoTime;
 use crate::wal::Timeline;
@@ -21,12 +22,38 @@ pub struct Rejoin {
     not_streaming_since: Option<MonoTime>,
     /// The leader, and its timeline, to which `state` refers.
     compared_with: Option<(MemberName, Option<Timeline>)>,
+    /// Set while this member needs a new clone, and `garden.auto_reinit` is on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    auto_reinit: Option<Box<AutoReinit>>,
 }
 
 impl Rejoin {
     /// The state of the divergence check.
     pub fn state(&self) -> RewindState {
         self.state
+    }
+
+    /// Rewinds that have failed in a row.
+    pub fn failed_rewinds(&self) -> u32 {
+        self.failed_rewinds
+    }
+
+    /// The state of `garden.auto_reinit`, while this member needs a new clone.
+    pub fn auto_reinit(&self) -> Option<&AutoReinit> {
+        self.auto_reinit.as_deref()
+    }
+
+    /// Stores that state.
+    pub fn note_auto_reinit(&mut self, state: Option<AutoReinit>) {
+        self.auto_reinit = state.map(Box::new);
+    }
+
+    /// The job of an automatic reinit has kept the data, so the wait begins again.
+    pub fn auto_reinit_refused(&mut self, now: MonoTime, why: String) {
+        if let Some(state) = &mut self.auto_reinit {
+            state.refusal = Some(why);
+            state.wait.iter_mut().for_each(|wait| wait.since = now);
+        }
     }
 
     /// Notes the current leader. A comparison with another one expires (guarantee S18). So does a comparison with the
@@ -60,6 +87,7 @@ impl Rejoin {
         self.state = if diverged {
             RewindState::Need
         } else {
+            self.failed_rewinds = 0;
             RewindState::NotNeeded
         };
     }
