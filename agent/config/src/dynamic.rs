@@ -6,6 +6,7 @@ use super::known::nearest;
 use super::merge;
 use super::value::python_int;
 use proto::config::Timing;
+use proto::config::garden::FORMER_KEYS;
 use serde_json::{Map, Value};
 use std::fmt;
 
@@ -77,7 +78,9 @@ pub fn unknown(document: &Map<String, Value>) -> Vec<Unknown> {
         for (key, value) in map.into_iter().flatten() {
             // A mapping below postgresql is a replica method, whose name the operator chooses.
             let method = section == "postgresql" && value.is_object();
-            if known.contains(&key.as_str()) || method || value.is_null() {
+            // These are not ignored, and have their own warning.
+            let former = section == "garden" && FORMER_KEYS.contains(&key.as_str());
+            if known.contains(&key.as_str()) || method || former || value.is_null() {
                 continue;
             }
             let path = |key: &str| match section {
@@ -253,9 +256,9 @@ mod tests {
                 "postgresql.use_slots: expected true or false",
             ),
             (
-                json!({"garden": {"lease_ms": "long"}}),
+                json!({"garden": {"fence_ms": "long"}}),
                 json!({"garden": {}}),
-                "garden.lease_ms: expected a whole number",
+                "garden.fence_ms: expected a whole number",
             ),
         ] {
             let (mut document, mut expected) = (patch.clone(), kept);
@@ -290,7 +293,7 @@ mod tests {
     #[test]
     fn a_misspelt_key_is_reported_with_a_suggestion() {
         let document = json!({
-            "maximum_lag_on_failver": 1, "ttl": 30, "shop": "x", "garden": {"profil": "fast", "lease_ms": 8000},
+            "maximum_lag_on_failver": 1, "ttl": 30, "shop": "x", "garden": {"patiense": "9s", "lease_ms": 8000},
             "standby_cluster": {"hst": "a", "port": 5432},
             "postgresql": {"use_slot": false, "pgbackrest": {"command": "x"}, "pg_hba": [], "remove": null},
         });
@@ -303,7 +306,7 @@ mod tests {
                 "unknown key shop is ignored",
                 "unknown key postgresql.use_slot is ignored; did you mean postgresql.use_slots?",
                 "unknown key standby_cluster.hst is ignored; did you mean standby_cluster.host?",
-                "unknown key garden.profil is ignored; did you mean garden.profile?",
+                "unknown key garden.patiense is ignored; did you mean garden.patience?",
             ]
         );
     }

@@ -4,7 +4,7 @@
 
 use super::backup::Syntax;
 use super::forms::Form;
-use proto::config::garden::{GardenConfig, Kind, NativeConfig, PROFILES, Setting};
+use proto::config::garden::{GardenConfig, Kind, NativeConfig, Setting};
 use std::sync::LazyLock;
 
 /// The description of one configuration key.
@@ -146,7 +146,7 @@ pub const KEYS: &[Key] = &[
 
     key("bootstrap", SectionWithMethods, "", "How to create a new cluster. Without this section, the member can only join an existing cluster."),
     key("bootstrap.dcs", Section, "", "The first dynamic configuration, which all members share. Later, change it with gardenctl edit-config."),
-    key("bootstrap.dcs.ttl", Whole, "30", "Time to live of the leader lock and the member keys, in seconds; at least 20. It is the leader's lease only with a Patroni member, with garden.record_lease off or with garden.profile ttl. By default garden.patience determines the lease."),
+    key("bootstrap.dcs.ttl", Whole, "30", "Time to live of the leader lock and the member keys, in seconds; at least 20. It is the leader's lease only with a Patroni member or with garden.record_lease off. Otherwise garden.patience determines the lease."),
     key("bootstrap.dcs.loop_wait", Whole, "10", "Seconds between two checks while nothing happens."),
     key("bootstrap.dcs.retry_timeout", Whole, "10", "Seconds for which failed requests to etcd and PostgreSQL are tried again."),
     key("bootstrap.dcs.maximum_lag_on_failover", Whole, "1048576", "Maximum lag, in bytes, of a standby that may be promoted. In synchronous mode, WAL that the synchronous standbys had not received does not count."),
@@ -184,7 +184,6 @@ pub const KEYS: &[Key] = &[
     key("bootstrap.dcs.postgresql.pg_hba", Form::Rules, "", "All lines of pg_hba.conf."),
     key("bootstrap.dcs.postgresql.pg_ident", Form::Rules, "", "All lines of pg_ident.conf."),
     key("bootstrap.dcs.garden", Section, "", "Lease and failover settings of a cluster in which every member runs garden-agent."),
-    key("bootstrap.dcs.garden.profile", Word(PROFILES), "", "A predefined set of lease times, used instead of the times derived from patience."),
     key("bootstrap.dcs.garden.poolers", Mappings, "", "PgBouncers that hold clients during a planned change of the primary, each with console, databases and probe."),
     key("bootstrap.dcs.garden.backup", Section, "", "The backup settings of all members, without secrets. A key in a member's own file takes precedence."),
     key("bootstrap.method", Text, "initdb", "backup recovers the cluster from its backups, with the options to, timeline, accept_short, from and stanza in the section backup; garden-agent clone adds staging and after. Any other name is a section here whose command creates the cluster."),
@@ -256,7 +255,7 @@ pub const KEYS: &[Key] = &[
     key("watchdog.mode", FlagOrWord(&["off", "automatic", "required"]), "automatic", "off: never use the watchdog; automatic: use it if it works; required: refuse to run without it."),
     key("watchdog.device", Text, "/dev/watchdog", "Path of the watchdog device."),
     key("watchdog.driver", Text, "default", "default, or testing, which writes to a FIFO."),
-    key("watchdog.safety_margin", Number(-1), "5", "The device resets the machine ttl minus this many seconds after the last ping; -1: after half of ttl. The reset precedes a failover only with garden.profile ttl."),
+    key("watchdog.safety_margin", Number(-1), "5", "The device resets the machine ttl minus this many seconds after the last ping; -1: after half of ttl. The reset precedes a failover only with garden.record_lease off, or with a garden.patience of at least that time."),
 
     key("garden", Section, "", "Settings of garden-agent that Patroni does not have."),
     key("garden.restore_method", Text, "", "For `gardenctl restore`: a shell command that restores a backup from before `$TARGET_TIME` into `$DATA_DIR`.").env("GARDEN_RESTORE_METHOD"),

@@ -242,11 +242,11 @@ impl Watchdog {
             return None;
         }
         self.warned_late = true;
+        let seconds = timeout.as_secs();
         Some(format!(
-            "the watchdog resets this machine after {} s, but another member can take over after {:.1} s: only the \
+            "the watchdog resets this machine after {seconds} s, but another member can take over after {:.1} s: only the \
              guardian fences in time. To let the watchdog fence, too, run \
-             `gardenctl edit-config -s garden.profile=ttl -s garden.quorum_failover=false`",
-            timeout.as_secs(),
+             `gardenctl edit-config -s garden.patience={seconds}s -s garden.quorum_failover=false`",
             takeover.as_secs_f64()
         ))
     }

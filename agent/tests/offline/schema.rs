@@ -132,7 +132,7 @@ fn the_schema_accepts_good_files_and_finds_the_errors_in_others() {
     for right in [
         "tags: {zone: east, nofailover: true}",
         "postgresql: {barman: {command: x, keep_data: true}}",
-        "bootstrap: {dcs: {ttl: 30, synchronous_mode: quorum, garden: {lease_ms: 5000}}}",
+        "bootstrap: {dcs: {ttl: 30, synchronous_mode: quorum, garden: {fence_ms: 1000}}}",
     ] {
         assert_eq!(judged(right), Vec::<String>::new(), "{right}");
     }

@@ -6,7 +6,6 @@ use chaos_tests::report::{median, table};
 use chaos_tests::steps::BOOTSTRAP_LIMIT;
 use chaos_tests::{Builder, Cluster, cluster_test, http, ports, process};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use serde_json::{Value, json};
 use std::io::{Read as _, Write as _};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -20,8 +19,8 @@ const FILES: u64 = 8192;
 /// How many health checks are measured, with and without the slow clients.
 const LOOKS: usize = 300;
 const BETWEEN_LOOKS: Duration = Duration::from_millis(50);
-/// base64 of `/service/garden/record`.
-const RECORD: &str = r#"{"key": "L3NlcnZpY2UvZ2FyZGVuL3JlY29yZA=="}"#;
+/// An extension moves the end of the lease by more than this, and a slow response usually by less.
+const EXTENDED: Duration = Duration::from_millis(400);
 
 /// The measurements.
 struct Seen {
@@ -36,9 +35,6 @@ fn thousands_of_slow_clients_stop_neither_health_checks_nor_renewals() {
         let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
         setrlimit(Resource::RLIMIT_NOFILE, FILES.max(soft).min(hard), hard)?;
         let builder = Builder::from_environment()?.quick().members(1).etcds(1);
-        // Without `quiet_lease` every lease renewal changes a revision in etcd, so the test can observe it.
-        let seen = json!({ "garden": { "quiet_lease": false } });
-        let builder = builder.configure(|settings| settings.dynamic = seen);
         let cluster = builder.start().await?;
         cluster.settle(BOOTSTRAP_LIMIT).await?;
         renewing(&cluster).await?;
@@ -119,22 +115,18 @@ fn percentile(values: &[f64], part: f64) -> f64 {
     sorted.get(index).copied().unwrap_or(0.0)
 }
 
-/// The revision of the lease record, which changes with each renewal.
-async fn revision(cluster: &Cluster) -> Result<Option<String>> {
-    let port = cluster.etcds().first().context("an etcd")?.client_port;
-    let limit = Duration::from_secs(5);
-    let answer = http::request(port, "POST", "/v3/kv/range", Some(RECORD), limit)
-        .await?
-        .json()?;
-    Ok(answer
-        .pointer("/kvs/0/mod_revision")
-        .and_then(Value::as_str)
-        .map(str::to_owned))
+/// When the leader's lease ends.
+async fn lease_end(cluster: &Cluster) -> Result<Option<Instant>> {
+    let (port, asked) = (cluster.member(0)?.rest_port, Instant::now());
+    let answer = http::get(port, "/patroni", Duration::from_secs(5)).await?;
+    let is_lease = |(name, _): &&(String, String)| name.eq_ignore_ascii_case("garden-lease-ms");
+    let left = answer.headers.iter().find(is_lease);
+    Ok(left.and_then(|(_, ms)| Some(asked + Duration::from_millis(ms.parse().ok()?))))
 }
 
 async fn renewing(cluster: &Cluster) -> Result<()> {
     chaos_tests::wait::until("the lease record", Duration::from_secs(30), || async {
-        match revision(cluster).await {
+        match lease_end(cluster).await {
             Ok(Some(_)) => Ok(()),
             other => Err(format!("{other:?}")),
         }
@@ -163,8 +155,8 @@ async fn look(cluster: &Cluster) -> Result<Seen> {
     let renewals = async {
         let (mut last, mut at, mut renewals) = (None, Instant::now(), Vec::new());
         loop {
-            if let Ok(Some(now)) = revision(cluster).await
-                && last.as_ref() != Some(&now)
+            if let Ok(Some(now)) = lease_end(cluster).await
+                && last.is_none_or(|last| now > last + EXTENDED)
             {
                 if last.is_some() {
                     renewals.push(at.elapsed().as_secs_f64() * 1e3);

@@ -59,7 +59,7 @@ async fn start_slowly(
 async fn led_by_node1(builder: Builder) -> Result<Cluster> {
     let builder = builder.members(2).etcds(1).configure(|settings| {
         settings.synchronous_mode = json!(false);
-        settings.dynamic = json!({"ttl": 20, "garden": {"profile": "fast"}});
+        settings.dynamic = json!({"ttl": 20, "garden": {"patience": "3s"}});
     });
     let cluster = builder.prepare()?;
     cluster.start_etcd().await?;

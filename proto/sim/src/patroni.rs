@@ -2,7 +2,9 @@
 //! leads by `/leader` alone, announces no capabilities, and gives failsafe grants only if `failsafe_mode` is set.
 
 use proto::config::Settings;
-use proto::core::decision::Action;
+use proto::config::garden::RENEW_EVERY;
+use proto::core::decision::{Action, LeaseGoal};
+use proto::core::judge::failsafe;
 use proto::core::seen::Task;
 use proto::core::{Decision, Memory, Observation};
 use proto::dcs::{Capabilities, Key, MemberRecord, Op, StatusRecord};
@@ -39,7 +41,6 @@ pub fn decide(o: &Observation, m: &Memory, s: &Settings) -> (Decision, Memory) {
 pub fn decide_as_first_version(o: &Observation, m: &Memory, s: &Settings) -> (Decision, Memory) {
     let (mut o, mut s) = (o.clone(), s.clone());
     let ours = proto::core::judge::protocol::capabilities();
-    s.cluster.native.quiet_lease = false;
     s.cluster.unset = Default::default();
     s.cluster.failsafe_mode.get_or_insert(false);
     o.heartbeats.clear();
@@ -60,6 +61,16 @@ pub fn decide_as_first_version(o: &Observation, m: &Memory, s: &Settings) -> (De
     }
     let (mut decision, memory) = proto::core::decide(&o, m, &s);
     decision.actions.retain(|action| !lists_joined(action));
+    let goals = decision
+        .actions
+        .iter_mut()
+        .filter_map(|action| match action {
+            Action::Lease(goal) => Some(goal),
+            _ => None,
+        });
+    for goal in goals {
+        renew_always(goal, &o, &s);
+    }
     let theirs = Capabilities {
         challenge: false,
         defaults: false,
@@ -70,6 +81,24 @@ pub fn decide_as_first_version(o: &Observation, m: &Memory, s: &Settings) -> (De
         .iter_mut()
         .for_each(|action| announce(action, Some(theirs)));
     (decision, memory)
+}
+
+/// Makes the leader write each renewal to etcd.
+fn renew_always(goal: &mut LeaseGoal, o: &Observation, s: &Settings) {
+    if let (
+        Some(view),
+        LeaseGoal::Record {
+            quiet,
+            every,
+            heartbeat,
+            vouched,
+            ..
+        },
+    ) = (&o.dcs.view, goal)
+    {
+        (*quiet, *every, *heartbeat) = (false, RENEW_EVERY, Default::default());
+        *vouched = failsafe::announcement(view, s);
+    }
 }
 
 fn lists_joined(action: &Action) -> bool {

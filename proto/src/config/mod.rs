@@ -19,7 +19,6 @@ pub use poolers::{Pooler, host_and_port};
 pub use slots::{PermanentSlot, SlotMatcher};
 pub use standby::StandbyCluster;
 pub use tags::Tags;
-pub use takeover::shortened_takeover;
 pub use timing::{SECONDS_MAX, Timing};
 
 use crate::ids::MemberName;

@@ -50,7 +50,7 @@ fn abandoned(dynamic: Value, listed: &[&str]) -> Fixture {
             });
             scene.o.postgres.stored_grant = StoredGrant::Nothing;
             // The wait for a silent leader has its own test.
-            scene.s.cluster.native.default_timing = false;
+            scene.s.cluster.native.patience.0 = 3_999;
             sample(scene).receiver = None;
             for peer in ["node1", "node3"] {
                 let (asked_at, status) = (NOW, None);
@@ -576,7 +576,7 @@ fn a_recovering_leader_that_reaches_etcd_is_awaited_before_its_key_arrives() {
 fn a_silent_leader_with_asynchronous_commits_gets_as_long_as_with_patroni() {
     let waits = |seconds, change: fn(&mut PeerAnswer)| {
         let mut scene = abandoned(json!({}), &["node1", "node2"]);
-        scene.s.cluster.native.default_timing = true;
+        scene.s.cluster.native.patience.0 = 4_000;
         change(scene.o.peers.get_mut(&"node1".into()).expect("asked"));
         scene.m = scene.decide().1;
         scene.o.now = NOW + Duration::from_secs(seconds);

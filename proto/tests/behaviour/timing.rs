@@ -34,7 +34,6 @@ fn times(config: &ClusterConfig, measured_ms: u64) -> Vec<(&'static str, u128)> 
         ("takeover wait in /record", ms(wait)),
         ("fencing time", ms(native.fence_ms)),
         ("cut-off", cut_offs::silence_limit(native.lease_ms, config)),
-        ("challenge", native.doubt()),
         ("extension", native.extend_every()),
         ("earliest takeover", config.earliest_takeover()),
         ("takeover from a silent leader", silent),
@@ -69,7 +68,6 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 5_000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    #[ignore = "fails while a time in milliseconds selects another timing"]
     fn raising_a_setting_makes_nothing_happen_sooner(
         rest in other_settings(),
         low in chosen(),

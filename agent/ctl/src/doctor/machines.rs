@@ -37,22 +37,18 @@ pub fn stalls(patient: &Patient<'_>, notes: &mut Notes) {
         .iter()
         .filter_map(|(name, report)| Some((report.longest_stall_ms?, name)));
     let advice = |(ms, name)| Some((ms, name, recommended(ms, native.patience.0)?));
-    if let Some((ms, name, seconds)) = stalls.max().and_then(advice).filter(|_| native.adaptive) {
+    if let Some((ms, name, seconds)) = stalls.max().and_then(advice) {
         let (stalled, patience) = (ms as f64 / 1e3, native.patience);
-        let effect = match patient.cluster.config.silence_tolerated().is_zero() {
-            true => "later",
-            false => "soon after that time, instead of after ttl - loop_wait",
-        };
         notes.warn(
             CHECK,
             format!(
                 "{name} has stalled for {stalled:.1} s, and garden.patience is {patience}. If that may happen again, run \
-                 `gardenctl edit-config {scope} --set garden.patience={seconds}s`; a silent leader is then replaced {effect}"
+                 `gardenctl edit-config {scope} --set garden.patience={seconds}s`; a failover may then take longer"
             ),
         );
     }
     let lease = Duration::from_millis(native.lease_ms);
-    let is_exposed = native.adaptive && patient.store.servers.len() > 1;
+    let is_exposed = patient.store.servers.len() > 1;
     if let Some(election) = patient
         .store
         .election

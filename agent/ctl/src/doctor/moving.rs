@@ -24,8 +24,7 @@ fn differences(config: &ClusterConfig, document: Option<&Map<String, Value>>) ->
     let mut found = Vec::new();
     // An operator who has configured the lease explicitly needs no warning.
     let garden = document.and_then(|document| document.get("garden"));
-    let keys = ["patience", "profile", "lease_ms"];
-    let chosen = garden.is_some_and(|garden| keys.iter().any(|key| garden.get(key).is_some()));
+    let chosen = garden.is_some_and(|garden| garden.get("patience").is_some());
     if config.native.record_lease && !chosen {
         found.push(format!(
             "without Patroni members a leader that is silent for longer than {} may be replaced, although ttl is {} s. \

@@ -149,7 +149,6 @@ pub fn slips(document: &Map<String, Value>) -> Vec<String> {
     let adjusted = ClusterConfig::parse(&usable).notes;
     let all = problems.chain(unknown).chain(adjusted);
     all.chain(dynamic::ineffective(document))
-        .chain(proto::config::shortened_takeover(document))
         .chain(characters::in_document(document))
         .chain(garden_config::invalid_controlled(document).into_values())
         .collect()

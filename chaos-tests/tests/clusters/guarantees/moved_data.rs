@@ -13,7 +13,7 @@ const MOVE: &str = "mv data larger; ln -s larger data";
 
 /// Asynchronous commits show a second primary, and a silent leader is replaced soon.
 fn impatient() -> Value {
-    json!({ "garden": { "patience": "4s" } })
+    json!({ "garden": { "patience": "3s" } })
 }
 
 impl Fixture {

@@ -86,8 +86,8 @@ fn a_leader_that_is_known_to_be_down_is_not_awaited() {
 }
 
 #[test]
-fn an_explicit_patience_ends_the_wait() {
-    let dynamic = json!({ "ttl": 60, "garden": { "patience": "4s" } });
+fn a_lower_patience_ends_the_wait() {
+    let dynamic = json!({ "ttl": 60, "garden": { "patience": "3s" } });
     scene(2, dynamic, async |scene| {
         scene.cut_off(0)?;
         is_replaced(&scene, false).await

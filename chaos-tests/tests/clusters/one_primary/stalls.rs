@@ -19,8 +19,8 @@ fn a_leader_without_etcd_does_not_stall_when_its_synchronous_standby_restarts() 
 
 #[test]
 fn a_leader_without_etcd_does_not_stall_after_a_gap_to_its_standbys() {
-    // With the default timeouts, the standby might take over by lease expiry before it disconnects from the leader.
-    let dynamic = json!({ "synchronous_mode": true, "garden": { "profile": "fast" } });
+    // With the usual takeover wait, the standby might take over by lease expiry before it disconnects from the leader.
+    let dynamic = json!({ "synchronous_mode": true, "garden": { "fence_ms": 4000 } });
     scene(3, dynamic, async |scene| {
         scene.network.cut(0, Cut::Etcd)?;
         let challenged = |record: &Value| record["challenger"].is_string();

@@ -45,7 +45,7 @@ fn cluster_with(released: &Path, members: &[u16]) -> Result<Builder> {
     let builder = Builder::new(binaries).quick().patroni(members);
     Ok(builder.configure(|settings| {
         settings.synchronous_mode = json!("quorum");
-        // Settings in the `garden` section that the released version supports.
+        // The released version uses these times, and this one reads them as a `patience`.
         settings.dynamic = json!({ "garden": { "profile": "safe", "renew_ms": 400 } });
     }))
 }

@@ -10,20 +10,11 @@ use super::{Aim, Family};
 const PAIR: Shape = Shape {
     nodes: 2,
     failsafe: true,
-    ..QUIET
-};
-
-const DEFAULT: Shape = Shape {
-    profile: "fast",
-    ..QUIET
+    ..PLAIN
 };
 
 pub fn family(mutation: Mutation) -> Option<(Shape, Family)> {
-    let synchronous = |shape| Shape {
-        sync: "on",
-        ..shape
-    };
-    let of = |nodes| Shape { nodes, ..DEFAULT };
+    let of = |nodes| Shape { nodes, ..PLAIN };
     let strict_pair = Shape {
         nodes: 2,
         strict: true,
@@ -35,15 +26,14 @@ pub fn family(mutation: Mutation) -> Option<(Shape, Family)> {
         Mutation::OverrideImplied => (PAIR, named_beside_the_leader),
         Mutation::ListShrinks => (of(2), patroni_returns),
         Mutation::NamesakeTrusted => (of(1), copied),
-        Mutation::RestoreUnnoticed => (synchronous(DEFAULT), older_sync_key),
-        Mutation::GrantWithoutStream => (synchronous(DEFAULT), standbys_restart),
+        Mutation::RestoreUnnoticed => (SYNCHRONOUS, older_sync_key),
         Mutation::CutOffKept => (strict_pair, barred_standby),
-        Mutation::PauseBreaksGrant => (DEFAULT, named_in_pause),
+        Mutation::PauseBreaksGrant => (PLAIN, named_in_pause),
         Mutation::WalEndUnread => (PLAIN, rewound_and_lost),
-        Mutation::AnswerUnchecked => (QUIET, address_reused),
+        Mutation::AnswerUnchecked => (PLAIN, address_reused),
         Mutation::LongerDeadlineKept => (COMPATIBLE, ttl_lowered),
-        Mutation::FailedWriteEndsChecks => (DEFAULT, key_expires_in_a_full_etcd),
-        Mutation::SlowEtcdIsAbsent => (DEFAULT, failover_with_a_late_etcd),
+        Mutation::FailedWriteEndsChecks => (PLAIN, key_expires_in_a_full_etcd),
+        Mutation::SlowEtcdIsAbsent => (PLAIN, failover_with_a_late_etcd),
         _ => return None,
     };
     Some(found)
@@ -92,15 +82,6 @@ fn older_sync_key(aim: &mut Aim<'_>) {
     aim.cut(Kind::CutPg, aim.p, aim.a, (500, 25_000));
     aim.cut(Kind::CutAgents, aim.a, aim.b, (500, 25_000));
     aim.on(Kind::PowerLoss, aim.p, (12_100, 14_000));
-}
-
-/// The leader continues without etcd, and its standbys see a free lock when their PostgreSQL restarts.
-fn standbys_restart(aim: &mut Aim<'_>) {
-    aim.on(Kind::CutEtcd, aim.p, (500, 68_000));
-    // By then the lock is free, at the latest because the leader's member key has expired.
-    let crash = aim.ms(28_000, 31_000);
-    aim.on(Kind::PgCrash, aim.a, (crash, 100));
-    aim.on(Kind::PgCrash, aim.b, (crash, 100));
 }
 
 /// The only standby disconnects from the isolated leader, but has the tag `nofailover`.

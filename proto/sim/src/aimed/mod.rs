@@ -2,18 +2,21 @@
 //! and gives them random times. Without the mutation, each schedule must pass like any other.
 
 mod lasting;
+mod moments;
 mod shapes;
 
 use super::clock::{MS, T};
 use super::faults::{Fault, Kind};
 use super::mutation::Mutation;
 use super::run::{Nursery, Plan, Shape};
+use proto::config::ClusterConfig;
 use shapes::*;
 
 /// A plan under construction.
 struct Aim<'r> {
     rng: &'r mut fastrand::Rng,
     faults: Vec<Fault>,
+    config: ClusterConfig,
     /// The primary, and its standbys.
     p: usize,
     a: usize,
@@ -65,15 +68,6 @@ impl Aim<'_> {
     }
 }
 
-/// The responses to a renewal are seconds late. Then the agent freezes, so it cannot stop PostgreSQL cleanly before the
-/// deadline.
-fn late_answer(aim: &mut Aim<'_>) {
-    let (from, lasts) = (aim.ms(200, 700), aim.ms(2_500, 3_500));
-    aim.fault(Kind::CutEtcd, aim.p, aim.p, (from, lasts), 2);
-    let freeze = from + lasts + aim.ms(100, 1_300);
-    aim.on(Kind::AgentFreeze, aim.p, (freeze, 12_000));
-}
-
 /// The agent of the primary freezes for longer than its lease.
 fn frozen(aim: &mut Aim<'_>) {
     let from = aim.ms(200, 3_000);
@@ -88,17 +82,6 @@ fn unseen_challenge(aim: &mut Aim<'_>) {
     aim.on(Kind::LoopStall, aim.p, (hangs, 9_000));
 }
 
-/// The leader and one standby are isolated from etcd and from the second standby, so they miss that standby's demand
-/// that the leader renew its lock.
-fn two_against_one(aim: &mut Aim<'_>) {
-    let span = (aim.ms(200, 10_000), 18_000);
-    for node in [aim.p, aim.a] {
-        aim.on(Kind::CutEtcd, node, span);
-        aim.cut(Kind::CutAgents, node, aim.b, span);
-        aim.cut(Kind::CutPg, node, aim.b, span);
-    }
-}
-
 /// The first leader writes the lease record, but the response is lost. From then on `/leader` has no etcd lease.
 fn switch_unheard(aim: &mut Aim<'_>) {
     let slow = aim.ms(800, 1_500);
@@ -106,14 +89,6 @@ fn switch_unheard(aim: &mut Aim<'_>) {
     aim.slow_etcd((slow, 1_500), most);
     let hangs = slow + aim.ms(300, 1_500);
     aim.on_primary(Kind::LoopStall, (hangs, 26_500), 0);
-}
-
-/// No renewal reaches etcd for a while, and then a delayed renewal arrives.
-fn late_renewal(aim: &mut Aim<'_>) {
-    let (from, lasts) = (aim.ms(300, 700), aim.ms(1_400, 1_900));
-    aim.fault(Kind::CutEtcd, aim.p, aim.p, (from, lasts), 1);
-    let slow = (from + lasts - 100, aim.ms(500, 1_000));
-    aim.slow_etcd(slow, 2_499);
 }
 
 /// A primary that only its clients can reach recovers from a crash.
@@ -139,32 +114,6 @@ fn late_claims(aim: &mut Aim<'_>) {
     aim.on(Kind::Shutdown, aim.p, (800, 15_000));
     let frozen = aim.ms(2_000, 4_800);
     aim.on_primary(Kind::AgentFreeze, (frozen, 6_000), 0);
-}
-
-/// One standby publishes a cut-off (it has disconnected from the primary), then reaches the primary again and withdraws
-/// it. At that moment the second standby, which has lost the primary, publishes its own cut-off.
-fn crossing(aim: &mut Aim<'_>) {
-    let back = aim.ms(2_400, 2_800);
-    let gone = back + aim.ms(150, 550);
-    aim.on(Kind::AgentFreeze, aim.p, (100, back - 100));
-    aim.on(Kind::AgentFreeze, aim.p, (gone, 10_000));
-    let healed = aim.ms(4_000, 6_500);
-    aim.cut(Kind::CutPg, aim.p, aim.b, (100, healed - 100));
-    aim.cut(Kind::CutPg, aim.p, aim.a, (gone, 10_000));
-    let most = aim.ms(500, 1_500);
-    let slow = (aim.ms(4_300, 4_900), aim.ms(1_000, 2_500));
-    aim.slow_etcd(slow, most);
-}
-
-/// A standby's first attempt to publish its cut-off (its disconnection from the leader) is lost, and the second is
-/// delayed by seconds. The third succeeds, and the cut-off is withdrawn before the second attempt arrives.
-fn late_cut_off(aim: &mut Aim<'_>) {
-    let back = aim.ms(2_450, 2_800);
-    aim.on(Kind::AgentFreeze, aim.p, (100, back - 100));
-    aim.cut(Kind::CutPg, aim.p, aim.b, (100, 4_000));
-    aim.fault(Kind::CutEtcd, aim.b, aim.b, (1_980, 470), 1);
-    let slow = (aim.ms(4_350, 4_480), aim.ms(250, 400));
-    aim.slow_etcd(slow, 2_499);
 }
 
 /// The standbys disconnect from an unreachable primary, which becomes reachable again a moment later.
@@ -239,18 +188,6 @@ fn copy_of_a_standby(aim: &mut Aim<'_>) {
     aim.on(Kind::Reinitialize, aim.a, (asked, 1_000));
 }
 
-/// A primary that was replaced while it was isolated writes `/sync` again as soon as it reconnects.
-fn late_key(aim: &mut Aim<'_>) {
-    let away = aim.ms(2_500, 3_200);
-    // The crash gives the primary a standby to remove from `/sync`.
-    let crash = away - aim.ms(200, 300);
-    aim.on(Kind::PgCrash, aim.a, (crash, 100));
-    // That standby does not learn of the next leader, and acknowledges for the old one.
-    aim.on(Kind::AgentFreeze, aim.a, (away, 6_000));
-    let lasts = aim.ms(1_700, 2_200);
-    aim.fault(Kind::Isolate, aim.p, aim.p, (away, lasts), 1);
-}
-
 /// Claims to bootstrap the cluster arrive out of order.
 fn slow_birth(aim: &mut Aim<'_>) {
     let most = aim.ms(300, 2_500);
@@ -268,20 +205,6 @@ fn restarted_voter(aim: &mut Aim<'_>) {
     aim.on(Kind::AgentCrash, aim.b, (crash, 200));
     let gone = aim.ms(3_300, 4_500);
     aim.cut(Kind::CutPg, aim.p, aim.a, (gone, 10_000));
-}
-
-/// The old primary has the highest LSN, but on a timeline that has ended. It has restarted, and is still named in
-/// `/sync`, when its successor is lost.
-fn longer_and_older(aim: &mut Aim<'_>) {
-    let away = aim.ms(2_900, 3_300);
-    aim.fault(Kind::Isolate, aim.p, aim.p, (100, away), 1);
-    let down = (aim.ms(2_200, 2_600), aim.ms(100, 500));
-    aim.on(Kind::PowerLoss, aim.p, down);
-    // The successor cannot reload after its promotion, so it cannot remove the old primary from `/sync`.
-    let broken = aim.ms(2_000, 2_250);
-    aim.on(Kind::FilesBroken, aim.a.min(aim.b), (broken, 3_000));
-    let lost = aim.ms(2_700, 3_700);
-    aim.on_primary(Kind::PowerLoss, (lost, 10_000), 0);
 }
 
 /// A leader is promoted and lost before any member has its WAL. The next leader is promoted from the same position.
@@ -365,32 +288,15 @@ type Family = fn(&mut Aim<'_>);
 /// The cluster and the schedules that target a mutation; `None` for mutations that random schedules find.
 fn family(mutation: Mutation) -> Option<(Shape, Family)> {
     let found: (Shape, Family) = match mutation {
-        // Asynchronous candidates wait for the leader's position, which hides a deadline that is slightly late.
-        Mutation::DeadlineFromReply => (
-            Shape {
-                sync: "on",
-                ..PATIENT
-            },
-            late_answer,
-        ),
         Mutation::GuardianAbsent => (PLAIN, frozen),
         Mutation::KeepaliveTrusted => (PLAIN, switch_unheard),
         Mutation::StaleViewTrusted => (FAILSAFE, unseen_request),
         Mutation::LeaderWithoutCompare => (COMPATIBLE, late_claims),
-        Mutation::RenewWithoutCompare => (PLAIN, late_renewal),
-        Mutation::CheckWithoutCompare => (QUIET, unseen_challenge),
-        Mutation::VouchedByOne => (QUIET, two_against_one),
+        Mutation::CheckWithoutCompare => (PLAIN, unseen_challenge),
         Mutation::UnreadyIgnored => (FENCED, alone_after_recovery),
         Mutation::LatestTimeline => (PLAIN, by_hand_with_an_archive),
-        Mutation::FenceNotCompared => (FENCED, crossing),
-        Mutation::WithdrawWithoutCompare => (FENCED, crossing),
-        Mutation::WithdrawDiskFirst => (FENCED, crossing),
-        Mutation::CutOffWithoutCompare => (FENCED, late_cut_off),
         Mutation::CutOffForgotten => (FENCED, restarted_voter),
-        Mutation::SyncWithoutCompare => (FENCED, late_key),
         Mutation::InitializeWithoutCompare => (PLAIN, slow_birth),
-        // With rewind or reinitialization, the old primary would be on the right timeline again by then.
-        Mutation::LsnOrderOnly => (FENCED_UNREPAIRED, longer_and_older),
         Mutation::TimelineWithoutCompare => (PLAIN, unseen_timeline),
         Mutation::TimelineNumberOnly => (PLAIN, unseen_by_hand),
         Mutation::StartUnbounded => (PLAIN, restart_goes_on),
@@ -422,12 +328,15 @@ fn from_birth(mutation: Mutation) -> bool {
 
 /// Whether there are schedules that target this mutation.
 pub fn is_at(mutation: Mutation) -> bool {
-    family(mutation).is_some()
+    moments::family(mutation).or(family(mutation)).is_some()
 }
 
 /// A plan that targets this mutation, if there is one.
 pub fn plan(mutation: Mutation, seed: u64, nursery: &mut Nursery) -> Option<Plan> {
-    let (shape, family) = family(mutation)?;
+    let exact = moments::family(mutation);
+    // The other schedules run at four speeds, because a lease may be short or may have grown.
+    let stretch = if exact.is_some() { 1 } else { 1 + seed % 4 };
+    let (shape, family) = exact.or(family(mutation))?;
     let birth = from_birth(mutation);
     let mut rng = fastrand::Rng::with_seed(seed ^ 0xa1_3ed);
     let p = if birth { 0 } else { nursery.primary(&shape) };
@@ -436,12 +345,13 @@ pub fn plan(mutation: Mutation, seed: u64, nursery: &mut Nursery) -> Option<Plan
     let mut aim = Aim {
         rng: &mut rng,
         faults: Vec::new(),
+        config: ClusterConfig::parse(&shape.document()),
         p,
         a: standbys.first().copied().unwrap_or(p),
         b: standbys.get(1).copied().unwrap_or(p),
     };
     family(&mut aim);
-    Some(Plan {
+    let plan = Plan {
         seed,
         faults: aim.faults,
         shape,
@@ -449,5 +359,6 @@ pub fn plan(mutation: Mutation, seed: u64, nursery: &mut Nursery) -> Option<Plan
         archive: mutation == Mutation::LatestTimeline,
         conditions: Default::default(),
         mutation: Some(mutation),
-    })
+    };
+    Some(plan.stretched(stretch))
 }

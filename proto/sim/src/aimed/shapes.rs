@@ -1,4 +1,4 @@
-//! The clusters that targeted schedules run on.
+//! The clusters that targeted schedules run on. All have the default `garden.patience`.
 
 use super::Shape;
 
@@ -10,30 +10,24 @@ pub const PLAIN: Shape = Shape {
     count: 1,
     native: true,
     quorum_failover: false,
-    profile: "tuned",
+    patience: 4,
     failsafe: false,
     start_timeout: 300,
     rewind: true,
     wipe: true,
     backoff: 0,
-    quiet: false,
-};
-
-/// A long lease, so that a primary without its agent stays writable for a long time.
-pub const PATIENT: Shape = Shape {
-    profile: "safe",
-    ..PLAIN
+    failsafe_off: false,
 };
 
 pub const FENCED: Shape = Shape {
     sync: "quorum",
     quorum_failover: true,
-    ..PATIENT
+    ..PLAIN
 };
 
 pub const FAILSAFE: Shape = Shape {
     failsafe: true,
-    ..PATIENT
+    ..PLAIN
 };
 
 /// The cluster holds its lock on an etcd lease, as with Patroni.
@@ -67,10 +61,5 @@ pub const STRICT: Shape = Shape {
 
 pub const QUORUM: Shape = Shape {
     sync: "quorum",
-    ..PLAIN
-};
-
-pub const QUIET: Shape = Shape {
-    quiet: true,
     ..PLAIN
 };

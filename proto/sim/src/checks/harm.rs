@@ -5,15 +5,13 @@ use super::super::faults::{Fault, Kind};
 use super::super::network::{ETCD, Plane};
 use super::super::postgres::Run;
 use super::super::world::World;
+use proto::config::garden::DEFAULT_PATIENCE;
 use proto::core::judge::failsafe;
 use proto::core::seen::{Job, Task};
 use std::collections::BTreeSet;
 
 /// The time for querying the standbys and stopping the server, once a recovery has lasted too long.
 const REACTION: T = 4 * SEC;
-
-/// The default of `garden.patience`.
-const PATIENCE: T = 4 * SEC;
 
 /// How long a replaced primary may acknowledge commits that wait for no standby. The manual says "about a second".
 const LOCAL_OVERLAP: T = 3 * SEC / 2;
@@ -48,6 +46,10 @@ fn lasting(since: &mut Option<T>, holds: bool, now: T) -> T {
 }
 
 impl World {
+    fn tolerated_stall(&self) -> T {
+        nanos(self.config.native.patience.duration())
+    }
+
     /// Called once a second.
     pub fn look_for_harm(&mut self) {
         self.recovery_is_bounded();
@@ -55,18 +57,14 @@ impl World {
         self.stop_takes_no_unreplicated_writes();
         let announced = |n: &usize| self.nodes[*n].pg.writable() && self.announced(*n);
         let primaries: Vec<usize> = (0..self.nodes.len()).filter(announced).collect();
-        // With a profile, the lease is extended less often than the standbys wait.
-        let by_default =
-            self.config.native.adaptive && self.faults.iter().all(|f| f.kind != Kind::Profile);
-        let overlaps =
-            by_default && primaries.len() > 1 && primaries.iter().any(|n| self.is_cut_off(*n));
+        let overlaps = primaries.len() > 1 && primaries.iter().any(|n| self.is_cut_off(*n));
         let overlaps = overlaps && !self.a_primary_outlasts_the_pause();
         // The manual allows about a second. Behind a rejecting firewall the standbys do not wait, and a second fault
         // can hide that from the leader: a dead standby still seems connected. A stalled agent notices nothing, and its
         // health check fails when its patience has run out.
         let notice = match self.conditions.rejecting && self.faults.len() > 1 {
-            true if self.faults.iter().any(|f| f.kind == Kind::LoopStall) => PATIENCE,
-            true => PATIENCE / 2,
+            true if self.faults.iter().any(|f| f.kind == Kind::LoopStall) => self.tolerated_stall(),
+            true => self.tolerated_stall() / 2,
             false => 0,
         };
         if lasting(&mut self.checks.harm.overlap_since, overlaps, self.now) >= SEC + notice {
@@ -89,7 +87,7 @@ impl World {
     }
 
     /// A session with `synchronous_commit = local` commits on each of these servers. Only its agent stops a replaced
-    /// primary before the deadline, so the bound needs healthy machines and the default timing.
+    /// primary before the deadline, so the bound needs healthy machines.
     pub fn commit_locally(&mut self, servers: &[usize]) {
         use Kind::*;
         let leaves_agents_alone = |fault: &Fault| {
@@ -106,16 +104,14 @@ impl World {
                     | Switchover
             )
         };
-        let overlaps = servers.len() > 1
-            && self.config.native.adaptive
-            && self.faults.iter().all(leaves_agents_alone);
+        let overlaps = servers.len() > 1 && self.faults.iter().all(leaves_agents_alone);
         let lasted = lasting(
             &mut self.checks.harm.local_overlap_since,
             overlaps,
             self.now,
         );
         let notice = if self.conditions.rejecting {
-            PATIENCE / 2
+            self.tolerated_stall() / 2
         } else {
             0
         };
@@ -139,7 +135,7 @@ impl World {
             && (self.use_rewind || self.wipe);
         if took > nanos(config.primary_start_timeout) + REACTION {
             self.fail("start timeout: the leader still recovers beside a good candidate");
-        } else if at_once && took > PATIENCE + REACTION && self.faults.len() == 1 {
+        } else if at_once && took > self.tolerated_stall() + REACTION && self.faults.len() == 1 {
             self.fail("recovery in place: the leader recovers beside a synchronous standby");
         }
     }
@@ -181,7 +177,8 @@ impl World {
             && !self.is_busy()
             && (0..self.nodes.len()).all(runs)
             && self.primary().is_some_and(waits);
-        if lasting(&mut self.checks.harm.blocked_since, blocked, self.now) > PATIENCE {
+        if self.tolerated_stall() < lasting(&mut self.checks.harm.blocked_since, blocked, self.now)
+        {
             self.fail("blocked: all members run without etcd, and no commit returns");
         }
     }
@@ -232,8 +229,7 @@ impl World {
     /// Patroni's primary survives `retry_timeout` without etcd, and in failsafe mode it needs no member that has left.
     fn outage_justifies_the_stop(&mut self) {
         let harm = &self.checks.harm;
-        let applies =
-            !harm.disturbed && self.config.native.adaptive && self.config.native.quiet_lease;
+        let applies = !harm.disturbed && self.config.native.patience >= DEFAULT_PATIENCE;
         let Some(since) = harm
             .outage_since
             .filter(|_| applies && self.record().is_some())

@@ -175,9 +175,7 @@ impl World {
     pub fn takeover_wait(&self) -> T {
         let native = &self.config.native;
         let long = native.wait_for(nanos(self.config.timing.ttl()) / MS * 2 / 3) * MS;
-        self.shortest_takeover_wait()
-            .max(if native.adaptive { long } else { 0 })
-            + self.conditions.fencing
+        self.shortest_takeover_wait().max(long) + self.conditions.fencing
     }
 
     /// How long a failover may take in all: `L1`.

@@ -152,7 +152,7 @@ pub fn member_joins_an_emptied_etcd() -> Plan {
 pub fn leader_reaches_only_the_agents() -> Plan {
     let shape = Shape {
         preset: None,
-        profile: "safe",
+        patience: 6,
         ..trio("quorum")
     };
     Plan::written(

@@ -22,9 +22,9 @@ impl World {
                 let mode = pick(&[json!(true), json!(false), json!("quorum")]);
                 self.change_setting("synchronous_mode", mode, begins);
             }
-            Kind::Profile => {
+            Kind::Patience => {
                 let mut garden = self.doc.get("garden").cloned().unwrap_or_default();
-                garden["profile"] = pick(&["tuned", "fast", "safe", "ttl"].map(Value::from));
+                garden["patience"] = pick(&[1, 3, 6, 15].map(Value::from));
                 self.change_setting("garden", garden, begins);
             }
             Kind::FailoverTag if fault.dice % 3 == 2 => {

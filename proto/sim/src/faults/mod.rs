@@ -81,7 +81,7 @@ kinds! {
     FailoverTag = "tag nofailover or failover_priority",
     NoSync = "tag nosync",
     Ttl = "ttl changes",
-    Profile = "garden.profile changes",
+    Patience = "garden.patience changes",
     SyncMode = "synchronous_mode changes",
     FailsafeMode = "failsafe_mode changes",
     Renamed = "a member restarts under a new name",

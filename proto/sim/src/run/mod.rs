@@ -124,7 +124,7 @@ pub fn grow(shape: &Shape, seed: u64, told: bool) -> Result<World, Box<World>> {
         match world.unsettled().or_else(|| world.missing_logical_slot()) {
             None => {
                 // A single member gets its longer lease only after a while.
-                let alone = shape.nodes == 1 && world.config.native.adaptive;
+                let alone = shape.nodes == 1;
                 world.run_for(if alone { 15 * SEC } else { 3 * SEC });
                 if world.failed.is_none() && world.unsettled().is_none() {
                     return Ok(world);
@@ -263,7 +263,7 @@ fn more_patience(world: &World, plan: &Plan) -> T {
     };
     let birth = if plan.birth { 40 * SEC } else { 0 };
     // A lease or a failsafe grant from the previous settings may still be valid.
-    let longer = [Kind::Profile, Kind::FailsafeMode, Kind::Patroni, Kind::Ttl];
+    let longer = [Kind::Patience, Kind::FailsafeMode, Kind::Patroni, Kind::Ttl];
     // A failover takes a dozen requests, one after the other.
     let late = u64::from(plan.has(Kind::EtcdLate)) * (20 * SEC + 24 * plan.conditions.etcd_later);
     let longer = longer.into_iter().filter(|kind| plan.has(*kind)).count() as u64;

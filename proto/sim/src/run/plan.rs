@@ -187,12 +187,11 @@ impl Plan {
         }
     }
 
-    /// The same faults on a cluster with the default lease and timeouts. They begin later and last longer by the factor
-    /// `stretch`, because that lease is longer than those of the profiles.
-    pub fn with_default_timing(mut self, stretch: u64, nursery: &mut Nursery) -> Self {
+    /// The same faults on a cluster with the default lease and timeouts.
+    pub fn with_default_timing(mut self, nursery: &mut Nursery) -> Self {
         let before = nursery.primary(&self.shape);
-        self.shape.profile = "";
-        self.shape.quiet = true;
+        self.shape.patience = 4;
+        self.shape.failsafe_off = false;
         let after = nursery.primary(&self.shape);
         // Another member may win the bootstrap now, and takes the former primary's part.
         let recast = |node: usize| match node {
@@ -202,10 +201,17 @@ impl Plan {
             _ => node,
         };
         for fault in &mut self.faults {
-            fault.at *= stretch;
-            fault.lasts *= stretch;
             fault.node = recast(fault.node);
             fault.other = recast(fault.other);
+        }
+        self
+    }
+
+    /// The faults begin later and last longer by this factor.
+    pub fn stretched(mut self, factor: u64) -> Self {
+        for fault in &mut self.faults {
+            fault.at *= factor;
+            fault.lasts *= factor;
         }
         self
     }
@@ -246,7 +252,7 @@ const OF_OPERATION: &[Kind] = &[
     Kind::Pause,
     Kind::FailoverTag,
     Kind::Ttl,
-    Kind::Profile,
+    Kind::Patience,
     Kind::SyncMode,
     Kind::FailsafeMode,
     Kind::Renamed,
@@ -292,7 +298,7 @@ fn rules_out(one: Kind, other: Kind) -> bool {
         Renamed => other == SyncMode,
         // The restore would undo the operator's repair of these faults.
         EtcdRestored => matches!(other, OtherSystem | RecordGarbled),
-        EtcdLate => other == Profile,
+        EtcdLate => other == Patience,
         Cloned => matches!(other, FailsafeMode | Renamed | Joins | DiskLost),
         _ => false,
     }
@@ -323,7 +329,7 @@ fn fits(kind: Kind, shape: &Shape) -> bool {
         Kind::CutAgents | Kind::CutPg | Kind::FlapPg | Kind::SlowPg => shape.nodes > 1,
         Kind::Scheduled | Kind::SyncMode | Kind::Patroni => shape.nodes > 1,
         // etcd must respond within 0.4 of the lease.
-        Kind::EtcdLate => shape.profile != "tuned",
+        Kind::EtcdLate => shape.patience > 1,
         Kind::Renamed => shape.sync == "off",
         // With `failsafe_mode: true` a leader that is alone continues, as in Patroni.
         Kind::Cloned => shape.nodes == 1 && shape.native && !shape.failsafe,
@@ -348,7 +354,7 @@ fn may_meet_a_birth(kind: Kind) -> bool {
             | Kind::DataHidden
             | Kind::EtcdRestored
             | Kind::Ttl
-            | Kind::Profile
+            | Kind::Patience
             | Kind::SyncMode
             | Kind::FailsafeMode
             | Kind::Renamed

@@ -16,8 +16,8 @@ pub struct Shape {
     pub count: u32,
     pub native: bool,
     pub quorum_failover: bool,
-    /// `garden.profile`. If it is empty, the timeouts follow from `patience`.
-    pub profile: &'static str,
+    /// `garden.patience` in seconds.
+    pub patience: u32,
     pub failsafe: bool,
     pub start_timeout: u32,
     pub rewind: bool,
@@ -25,8 +25,8 @@ pub struct Shape {
     pub wipe: bool,
     /// `primary_race_backoff` in seconds.
     pub backoff: u32,
-    /// The leader rewrites its lease record only when a member demands proof that it is alive, instead of continuously.
-    pub quiet: bool,
+    /// Unless `failsafe` is set, `failsafe_mode` is `false` instead of unset.
+    pub failsafe_off: bool,
 }
 
 impl Shape {
@@ -41,13 +41,13 @@ impl Shape {
             count: 1,
             native: config.native.record_lease,
             quorum_failover: config.native.quorum_failover,
-            profile: "",
+            patience: 4,
             failsafe: config.failsafe_mode == Some(true),
             start_timeout: config.primary_start_timeout.as_secs() as u32,
             rewind: preset.rewind,
             wipe: preset.wipe,
             backoff: 0,
-            quiet: config.native.quiet_lease,
+            failsafe_off: false,
         }
     }
 
@@ -84,13 +84,13 @@ impl Shape {
             count: 1 + u32::from(nodes > 2 && rng.u32(0..4) == 0),
             native: rng.u32(0..5) > 0,
             quorum_failover: rng.u32(0..4) > 0,
-            profile: ["", "", "", "tuned", "fast", "safe"][rng.usize(0..6)],
+            patience: [4, 4, 4, 1, 3, 6][rng.usize(0..6)],
             failsafe: rng.u32(0..8) == 0,
             start_timeout: [300, 5, 0][rng.usize(0..3)],
             rewind: rng.u32(0..6) > 0,
             wipe: rng.u32(0..10) > 0,
             backoff: if rng.u32(0..20) == 0 { 6 } else { 0 },
-            quiet: rng.u32(0..4) > 0,
+            failsafe_off: rng.u32(0..4) == 0,
         }
     }
 
@@ -133,15 +133,13 @@ impl Shape {
             "synchronous_mode_strict": self.strict,
             "synchronous_node_count": self.count,
             "primary_start_timeout": self.start_timeout,
-            // With `quiet_lease`, `failsafe_mode` is left unset instead of false.
-            "failsafe_mode": if self.failsafe || !self.quiet { json!(self.failsafe) } else { Value::Null },
+            "failsafe_mode": if self.failsafe || self.failsafe_off { json!(self.failsafe) } else { Value::Null },
             "primary_race_backoff": self.backoff,
             "postgresql": {"use_slots": false, "use_pg_rewind": self.rewind},
             "garden": {
-                "profile": Some(self.profile).filter(|name| !name.is_empty()),
+                "patience": self.patience,
                 "record_lease": self.native,
                 "quorum_failover": self.quorum_failover,
-                "quiet_lease": self.quiet,
             },
         });
         doc.as_object().cloned().unwrap_or_default()
@@ -151,13 +149,14 @@ impl Shape {
 impl std::fmt::Display for Shape {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} nodes, sync {}", self.nodes, self.sync)?;
+        let patience = format!("patience {}s", self.patience);
         let traits = [
             (true, self.preset.map_or("customised", |preset| preset.name)),
-            (!self.profile.is_empty(), self.profile),
+            (self.patience != 4, &patience),
             (self.strict, "strict"),
             (!self.native, "by /leader"),
             (self.failsafe, "failsafe on"),
-            (!self.failsafe && !self.quiet, "failsafe off"),
+            (!self.failsafe && self.failsafe_off, "failsafe off"),
         ];
         let mut present = traits.iter().filter(|(is, _)| *is);
         present.try_for_each(|(_, name)| write!(f, ", {name}"))

@@ -10,7 +10,7 @@ fn clusters() -> impl Iterator<Item = Shape> {
     kinds.into_iter().map(|(nodes, sync)| Shape {
         nodes,
         sync,
-        profile: "",
+        patience: 4,
         ..shape()
     })
 }
@@ -70,7 +70,7 @@ fn a_leader_that_cannot_request_failsafe_grants_survives_an_outage_of_etcd() {
     for nodes in [1, 3] {
         let shape = Shape {
             nodes,
-            profile: "",
+            patience: 4,
             ..shape()
         };
         let mut faults = vec![on_primary(Kind::EtcdDown, 35 * SEC, 9 * SEC)];

@@ -170,7 +170,7 @@ fn a_failover_stays_valid_while_the_primary_and_etcd_are_down() {
         sync: "off",
         strict: false,
         native: false,
-        profile: "",
+        patience: 4,
         ..crate::scenarios::shape()
     };
     let mut plan = Plan::written(shape, &faults);

@@ -17,7 +17,7 @@ fn two_poolers(change: impl FnOnce(&mut Bouncer)) -> Nursery {
 fn quorum() -> Shape {
     Shape {
         sync: "quorum",
-        profile: "",
+        patience: 4,
         ..shape()
     }
 }

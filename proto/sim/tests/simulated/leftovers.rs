@@ -183,9 +183,9 @@ fn a_distant_standby_does_not_take_an_outage_of_etcd_for_a_lost_leader() {
     let shape = Shape {
         preset: None,
         count: 2,
-        profile: "safe",
+        patience: 1,
         failsafe: true,
-        quiet: false,
+        failsafe_off: true,
         ..Shape::of(&DEFAULTS, 3, "on")
     };
     for at in (0..5).map(|step| 1_000 + step * 1_090) {

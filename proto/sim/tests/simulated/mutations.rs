@@ -17,37 +17,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 /// The maximum number of schedules for each mutation. The rarest bug shows in one schedule of sixty.
 const SCHEDULES_MAX: u64 = 1_000;
 
-/// The mutations that are found only with a profile. Their schedules hit a short moment of its lease or takeover wait,
-/// and miss it when they are stretched. That does not show that the bugs are harmless with the default timing.
-const NEED_A_PROFILE: &[Mutation] = &[
-    Mutation::DeadlineFromReply,
-    Mutation::VouchedByOne,
-    Mutation::RenewWithoutCompare,
-    Mutation::FenceNotCompared,
-    Mutation::SyncWithoutCompare,
-    Mutation::CutOffWithoutCompare,
-    Mutation::WithdrawWithoutCompare,
-    Mutation::WithdrawDiskFirst,
-    Mutation::LsnOrderOnly,
-    Mutation::GrantWithoutStream,
-];
-
-/// Makes the schedule for a mutation and a seed.
-type Planner = fn(Mutation, u64, &mut Nursery) -> Plan;
-
-fn with_default_timing(mutation: Mutation, seed: u64, nursery: &mut Nursery) -> Plan {
-    let plan = mutation.plan(seed, nursery);
-    plan.with_default_timing(1 + seed % 4, nursery)
+/// The schedule for a mutation and a seed. Every mistake must be found with the default timing.
+fn planner(mutation: Mutation, seed: u64, nursery: &mut Nursery) -> Plan {
+    mutation.plan(seed, nursery).with_default_timing(nursery)
 }
 
 /// Returns how many schedules were needed to detect the mutation, and the violation. The same plan without the mistake
 /// must pass, or it would prove nothing.
-fn hunt(
-    mutation: Mutation,
-    planner: Planner,
-    most: u64,
-    nursery: &mut Nursery,
-) -> Option<(u64, String)> {
+fn hunt(mutation: Mutation, most: u64, nursery: &mut Nursery) -> Option<(u64, String)> {
     (0..most).find_map(|seed| {
         let mut plan = planner(mutation, seed, nursery);
         let why = run(&plan, nursery, false).new_failure()?;
@@ -62,7 +39,7 @@ fn hunt(
 }
 
 /// Prints the trace of one schedule, with or without the mutation.
-fn tell(mutation: Mutation, planner: Planner, seed: u64) {
+fn tell(mutation: Mutation, seed: u64) {
     let mut nursery = Nursery::default();
     let mut plan = planner(mutation, seed, &mut nursery);
     if number("MUTATION_WITHOUT").is_some() {
@@ -107,29 +84,17 @@ fn each(mutations: &[Mutation], work: impl Fn(Mutation, &mut Nursery) + Sync) {
 
 #[test]
 fn every_known_mistake_is_found() {
-    find_all(Mutation::ALL, Mutation::plan);
-}
-
-#[test]
-#[ignore = "long: part of `schedules`"]
-fn known_mistakes_are_found_with_the_default_timing() {
-    let mut mutations = Mutation::ALL.to_vec();
-    mutations.retain(|mutation| !NEED_A_PROFILE.contains(mutation));
-    find_all(&mutations, with_default_timing);
-}
-
-fn find_all(mutations: &[Mutation], planner: Planner) {
     let most = number("MUTATION_RUNS").unwrap_or(SCHEDULES_MAX);
     let only = std::env::var("MUTATION").ok();
     let wanted = |m: &&Mutation| only.as_ref().is_none_or(|name| *name == format!("{m:?}"));
-    let hunted: Vec<Mutation> = mutations.iter().filter(wanted).copied().collect();
+    let hunted: Vec<Mutation> = Mutation::ALL.iter().filter(wanted).copied().collect();
     if let ([one], Some(seed)) = (&hunted[..], number("MUTATION_SEED")) {
-        return tell(*one, planner, seed);
+        return tell(*one, seed);
     }
     let missed = Mutex::new(Vec::new());
     println!("{:<70} how    schedules, and what broke", "the mistake");
     each(&hunted, |mutation, nursery| {
-        let found = hunt(mutation, planner, most, nursery);
+        let found = hunt(mutation, most, nursery);
         println!("{}", line(mutation, found.as_ref(), most));
         if found.is_none() {
             missed.lock().expect("no thread panics").push(mutation);

@@ -264,7 +264,10 @@ fn plans_that_failed_once_pass_with_the_default_timing() {
     let mut failures = Vec::new();
     for (what, plan) in sim::regressions::plans() {
         for stretch in 1..=3 {
-            let plan = plan.clone().with_default_timing(stretch, &mut nursery);
+            let plan = plan
+                .clone()
+                .with_default_timing(&mut nursery)
+                .stretched(stretch);
             let failed = run(&plan, &mut nursery, false).new_failure();
             failures.extend(failed.map(|why| format!("{what}, stretched by {stretch}: {why}")));
         }

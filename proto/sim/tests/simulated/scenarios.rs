@@ -17,13 +17,13 @@ pub fn shape() -> Shape {
         count: 1,
         native: true,
         quorum_failover: true,
-        profile: "tuned",
+        patience: 1,
         failsafe: false,
         start_timeout: 300,
         rewind: true,
         wipe: true,
         backoff: 0,
-        quiet: true,
+        failsafe_off: false,
     }
 }
 
@@ -267,8 +267,11 @@ fn a_leader_without_its_record_does_not_keep_asking_the_guardian() {
 fn a_standby_does_not_take_over_merely_because_etcd_was_wiped() {
     let frozen = on_primary(Kind::NodeFreeze, SEC, 4 * SEC);
     let wiped = on(0, Kind::EtcdWiped, 1_100 * MS, SEC);
-    for profile in ["tuned", "fast"] {
-        let shape = Shape { profile, ..shape() };
+    for patience in [1, 3] {
+        let shape = Shape {
+            patience,
+            ..shape()
+        };
         let (primary, _) = roles(&shape);
         scenario(&shape, &[frozen.clone(), wiped.clone()], |o| {
             o.reached("race-not-allowed") && o.leader == Some(primary)
@@ -416,7 +419,7 @@ fn promotions_by_hand_do_not_keep_the_last_leader_from_leading_again() {
         nodes: 5,
         sync: "quorum",
         quorum_failover: false,
-        profile: "fast",
+        patience: 3,
         ..shape()
     };
     let (primary, standbys) = roles(&five);

@@ -24,10 +24,10 @@ fn is_replaced_without_two_primaries(shape: Shape, more: &[Fault]) {
 
 #[test]
 fn the_takeover_wait_covers_a_slow_host() {
-    for (quiet, failsafe) in [(false, false), (true, false), (true, true)] {
+    for (failsafe_off, failsafe) in [(true, false), (false, false), (false, true)] {
         is_replaced_without_two_primaries(
             Shape {
-                quiet,
+                failsafe_off,
                 failsafe,
                 ..shape()
             },

@@ -10,11 +10,10 @@ use sim::run::{Plan, Shape};
 const FALSE: u32 = 1;
 const UNSET: u32 = 2;
 
-fn explicit(nodes: usize, quiet: bool) -> Shape {
+fn explicit(nodes: usize) -> Shape {
     Shape {
         preset: None,
         failsafe: true,
-        quiet,
         ..Shape::of(&USUAL, nodes, "off")
     }
 }
@@ -33,9 +32,9 @@ fn returns_unlisted(shape: Shape, fault: Kind, more: &[(Kind, usize, u64, u64)])
 
 #[test]
 fn a_change_of_failsafe_mode_that_the_leader_has_missed_frees_no_member() {
-    for (mode, quiet) in [(FALSE, true), (UNSET, true), (FALSE, false), (UNSET, false)] {
+    for mode in [FALSE, UNSET] {
         let change = [(FailsafeMode, 0, 56_000, 94_000)];
-        let mut plan = returns_unlisted(explicit(2, quiet), CutEtcd, &change);
+        let mut plan = returns_unlisted(explicit(2), CutEtcd, &change);
         plan.faults[0].dice = mode;
         with_seeds(5, plan, |run| run.pause < 10 * SEC);
     }
@@ -45,7 +44,7 @@ fn a_change_of_failsafe_mode_that_the_leader_has_missed_frees_no_member() {
 fn a_change_of_failsafe_mode_that_the_leader_has_seen_frees_the_member() {
     for mode in [FALSE, UNSET] {
         let change = [(FailsafeMode, 0, 54_000, 96_000)];
-        let mut plan = returns_unlisted(explicit(2, true), PowerLoss, &change);
+        let mut plan = returns_unlisted(explicit(2), PowerLoss, &change);
         plan.faults[0].dice = mode;
         with_seeds(5, plan, |run| run.pause < 60 * SEC);
     }
@@ -85,7 +84,7 @@ fn an_operator_promotes_an_unlisted_member_if_the_leader_was_lost_before_the_cha
         (PowerLoss, 0, 55_000, 95_000),
         (NoSync, 1, 60_000, 1),
     ];
-    let mut plan = Plan::written(explicit(2, true), &faults);
+    let mut plan = Plan::written(explicit(2), &faults);
     (plan.faults[0].dice, plan.conditions.stranded) = (FALSE, true);
     with_seeds(5, plan, |run| run.reached("operator-follows-advice"));
 }
@@ -93,7 +92,7 @@ fn an_operator_promotes_an_unlisted_member_if_the_leader_was_lost_before_the_cha
 #[test]
 fn a_leader_that_was_shut_down_leads_again_under_a_new_name() {
     let faults = [(Shutdown, 1, 0, 60_000), (Renamed, 0, 40_000, 5_000)];
-    with_seeds(10, Plan::written(explicit(2, true), &faults), |run| {
+    with_seeds(10, Plan::written(explicit(2), &faults), |run| {
         run.reached("member-renamed") && !run.reached("operator-names-candidate")
     });
 }

@@ -1,6 +1,10 @@
 //! The local and dynamic `garden` sections, which Patroni preserves and ignores. Each setting is declared once, here.
 //! The struct, default, JSON schema, list of known keys and reference table are derived from the declaration.
 
+mod former;
+
+pub use former::FORMER_KEYS;
+
 use super::parse_bool;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -30,6 +34,8 @@ impl Setting {
 }
 
 const PATIENCE_LIMITS: (Millis, Millis) = (Millis(1_000), Millis(300_000));
+/// The default of `garden.patience`.
+pub const DEFAULT_PATIENCE: Millis = Millis(4_000);
 const DAY: Millis = Millis(86_400_000);
 
 /// What the value of a setting looks like.
@@ -133,7 +139,7 @@ fn read<T: Readable>(
 macro_rules! settings {
     ($(#[$about:meta])* $name:ident {
         $(#[doc = $meaning:literal] $field:ident: $kind:ty = $default:expr $(=> $shown:literal)?,)+
-    } $(#[doc = $why:literal] $derived:ident: $derived_kind:ty,)*) => {
+    } $(#[doc = $why:literal] $derived:ident: $derived_kind:ty = $usual:expr,)*) => {
         $(#[$about])*
         #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
         #[serde(default)]
@@ -141,7 +147,7 @@ macro_rules! settings {
 
         impl Default for $name {
             fn default() -> Self {
-                Self { $($field: $default,)+ $($derived: Default::default(),)* }
+                Self { $($field: $default,)+ $($derived: $usual,)* }
             }
         }
 
@@ -164,30 +170,20 @@ macro_rules! settings {
 
 settings! {
     /// The dynamic `garden` section: the lease and failover settings of a cluster in which every member runs
-    /// garden-agent. The times must satisfy `wait_ms > (lease_ms + fence_ms) * 1.001 / 0.999`.
+    /// garden-agent. All times follow from `patience`, and `fence_ms` lengthens the takeover wait.
     NativeConfig {
-        /// A shorter stall of the leader or of its network has no effect. From 1s to 5min. Determines the settings that end in `_ms`, unless `profile` is set. Once it is set, it also applies to a silent leader with asynchronous commits, which otherwise gets `ttl - loop_wait`.
-        patience: Millis = Millis(4000) => "4s",
+        /// A shorter stall of the leader or of its network has no effect. From 1s to 5min. Determines the lease and the takeover wait. With 4s or more, a silent leader with asynchronous commits gets at least `ttl - loop_wait`.
+        patience: Millis = DEFAULT_PATIENCE => "4s",
         /// A healthy standby takes over from a primary that has been unable to write or to accept sessions for this long. 0 switches that off.
         primary_stall_timeout: Millis = Millis(30_000) => "ttl",
         /// How long a planned change of the leader may spend on loading the leader's cached blocks on its successor. Needs the extensions `pg_buffercache` and `pg_prewarm`. 0 switches that off.
         prewarm_timeout: Millis = Millis(15_000) => "15s",
         /// Keep the leader's lease in the `/record` key if every member runs garden-agent. With `false`, use `/leader` and `ttl`, as Patroni does.
         record_lease: bool = true,
-        /// The lease: milliseconds for which a leader may act after it has sent its last renewal.
-        lease_ms: u64 = 5000 => "6000",
-        /// The fencing time: milliseconds from the end of the lease until the last PostgreSQL process has been killed.
+        /// The fencing time: milliseconds from the end of the lease until the last PostgreSQL process has been killed. From 500 to 600000. It lengthens the takeover wait.
         fence_ms: u64 = 500,
-        /// The takeover wait: milliseconds for which a candidate that has challenged the leader must see no renewal before it takes over.
-        wait_ms: u64 = 5600 => "6600",
-        /// Milliseconds between lease renewals while the leader writes each renewal to etcd (see `quiet_lease`).
-        renew_ms: u64 = 500,
-        /// Write lease renewals to etcd only when a member suspects that the leader has failed. Without it, failsafe mode is off by default.
-        quiet_lease: bool = true,
         /// With synchronous replication, let the standbys disconnect from an unresponsive leader and fail over without waiting for its lease to expire.
         quorum_failover: bool = true,
-        /// Milliseconds without contact with the leader's machine after which the standbys disconnect from it. With `quiet_lease`, the leader sends at least two heartbeats in that time.
-        suspect_ms: u64 = 1500 => "4625",
         /// PostgreSQL 17 and later: keep the standbys that may be promoted in `synchronized_standby_slots`, so that no consumer of a failover slot gets ahead of them.
         manage_synchronized_standby_slots: bool = false,
         /// A member with commits that the leader lacks waits for `gardenctl lost --approve` before it is rewound or reinitialized.
@@ -205,10 +201,12 @@ settings! {
         /// Days after which saved WAL and its record are removed; at least 1.
         lost_wal_keep_days: u64 = 7,
     }
-    /// Neither a profile nor a time is configured, so the times are derived from `patience` and the lease can grow.
-    adaptive: bool,
-    /// Nor is `patience` configured, so a silent leader with asynchronous commits gets as long as with Patroni.
-    default_timing: bool,
+    /// The lease: milliseconds for which a leader may act after it has sent its last renewal.
+    lease_ms: u64 = 6_000,
+    /// The takeover wait: milliseconds for which a candidate that has challenged the leader must see no renewal.
+    wait_ms: u64 = 6_600,
+    /// Milliseconds without contact with the leader's machine after which synchronous standbys disconnect from it.
+    suspect_ms: u64 = 4_625,
 }
 
 settings! {
@@ -223,17 +221,29 @@ settings! {
     }
 }
 
-/// The values of `garden.profile`. Each names a consistent set of lease times.
-pub const PROFILES: &[&str] = &["safe", "fast", "tuned", "ttl"];
+/// The time within which members notice an unresponsive leader and demand, through etcd, that it renews its lease. The
+/// demand does not harm a working leader, and the takeover wait starts only with it. So this time does not grow with
+/// `garden.patience`.
+pub const DOUBT: Duration = Duration::from_millis(1_500);
 
-/// Milliseconds within which members notice an unresponsive leader; see [`NativeConfig::doubt`].
-const DOUBT_MS: u64 = 1_500;
+/// The longest interval between heartbeats, in milliseconds: 5/12 of [`DOUBT`].
+const HEARTBEAT_MS: u64 = 625;
 
-/// The longest lease, and the longest fencing time from which a takeover wait is derived.
+/// The interval between renewals while the leader writes each of them to etcd.
+pub const RENEW_EVERY: Duration = Duration::from_millis(500);
+
+/// The longest fencing time, and the longest `patience` that former keys can stand for.
 const TIME_MAX_MS: u64 = 600_000;
 
-/// The minimum time reserved for a clean shutdown of PostgreSQL before the leader lease expires.
-pub const RESERVE_MIN: Duration = Duration::from_millis(500);
+/// The time reserved for a clean shutdown of PostgreSQL before the leader's lease expires. With `/leader` as the lock,
+/// this is the minimum.
+pub const RESERVE: Duration = Duration::from_millis(500);
+
+/// How long a candidate must wait before it takes over from a leader with this lease and fencing time, all in
+/// milliseconds. It exceeds their sum by more than the drift of two clocks, 1000 ppm each.
+pub fn takeover_wait(lease_ms: u64, fence_ms: u64) -> u64 {
+    ((lease_ms + fence_ms) * 1003 / 1000 + 80).next_multiple_of(100)
+}
 
 fn patience(section: &Map<String, Value>, notes: &mut Vec<String>) -> Millis {
     let default = NativeConfig::default().patience;
@@ -247,213 +257,60 @@ fn patience(section: &Map<String, Value>, notes: &mut Vec<String>) -> Millis {
     default
 }
 
-/// See the methods of [`NativeConfig`] with these names.
-struct Pace {
-    doubt: Duration,
-    reserve: Duration,
-    extend_every: Duration,
-}
-
 impl NativeConfig {
-    /// Reads the dynamic `garden` section. Inconsistent times fall back to the `safe` profile with
-    /// a warning, because too short a wait before a takeover (`wait_ms`) could allow two primaries.
-    /// `failsafe` is whether a primary may continue without etcd.
+    /// Reads the dynamic `garden` section. `failsafe` is whether a primary may continue without etcd.
     pub(super) fn parse(
         section: Option<&Value>,
         (ttl, failsafe): (Duration, bool),
         notes: &mut Vec<String>,
     ) -> Self {
-        let (safe, none) = (Self::safe(), Map::new());
+        let none = Map::new();
         let map = section.and_then(Value::as_object).unwrap_or(&none);
-        let chosen = map.get("profile").and_then(Value::as_str);
-        let patience = patience(map, notes);
-        if chosen.is_some() && map.contains_key("patience") {
-            notes.push(String::from(
-                "garden.patience does not delay a failover while garden.profile is set; remove the profile",
-            ));
-        }
-        let profile = match chosen {
-            None => Self::unchosen(map, patience, failsafe),
-            Some(name) => Self::profile(name, ttl).unwrap_or_else(|| {
-                notes.push(format!(
-                    "garden.profile={name}: expected safe, fast, tuned or ttl; using safe"
-                ));
-                safe.clone()
-            }),
-        };
-        let profile = Self {
-            patience,
-            primary_stall_timeout: Millis(ttl.as_secs().saturating_mul(1000)),
-            ..profile
+        let ttl_ms = ttl.as_secs().saturating_mul(1000);
+        let usual = Self {
+            patience: patience(map, notes),
+            primary_stall_timeout: Millis(ttl_ms),
+            ..Self::default()
         };
         let mut rest = map.clone();
         rest.remove("patience");
-        let mut read = Self::read(&rest, &profile, notes);
-        let is_derived = map.get("wait_ms").is_none_or(Value::is_null);
-        if is_derived
-            && read.fence_ms > profile.fence_ms
-            && read.fence_ms.max(read.lease_ms) <= TIME_MAX_MS
-        {
-            read.wait_ms = read.wait_ms.max(read.wait_for(read.lease_ms));
+        let mut read = Self::read(&rest, &usual, notes);
+        let fence_ms = read.fence_ms.clamp(usual.fence_ms, TIME_MAX_MS);
+        if fence_ms != std::mem::replace(&mut read.fence_ms, fence_ms) {
+            notes.push(format!(
+                "garden.fence_ms: expected {} to {TIME_MAX_MS}; using {fence_ms}",
+                usual.fence_ms
+            ));
         }
-        match read.problem() {
-            None => read,
-            Some(problem) => {
-                notes.push(format!("garden: {problem}; using the safe profile"));
-                Self {
-                    lease_ms: safe.lease_ms,
-                    fence_ms: safe.fence_ms,
-                    wait_ms: safe.wait_ms,
-                    renew_ms: safe.renew_ms,
-                    suspect_ms: safe.suspect_ms,
-                    adaptive: false,
-                    default_timing: false,
-                    ..read
-                }
-            }
-        }
+        let (patience, warning) = former::patience(map, &read, (ttl_ms, failsafe)).unzip();
+        notes.extend(warning);
+        read.with_patience(patience.unwrap_or(usual.patience), failsafe)
     }
 
-    /// The default lease timeouts if `garden.profile` is not set. They are derived from
-    /// `garden.patience`, the tolerated stall of the leader. Without failsafe mode the lease is
-    /// longer, so that an etcd election does not stop the primary. Exception: if a timeout is
-    /// configured but `patience` is not, the defaults are those of the `safe` profile.
-    fn unchosen(map: &Map<String, Value>, patience: Millis, failsafe: bool) -> Self {
-        let times = ["lease_ms", "fence_ms", "wait_ms", "renew_ms", "suspect_ms"];
-        let adaptive = !times.iter().any(|name| map.contains_key(*name));
-        if !adaptive && !map.contains_key("patience") {
-            return Self::safe();
-        }
-        let visible = map.get("quiet_lease").and_then(parse_bool) == Some(false);
-        let lease_ms = patience.0 + if visible || !failsafe { 4_000 } else { 2_000 };
-        let default = Self::default();
+    /// Derives the times. Without failsafe mode the lease is longer, so that an election in etcd does not stop the primary.
+    fn with_patience(self, patience: Millis, failsafe: bool) -> Self {
+        let lease_ms = patience.0 + if failsafe { 2_000 } else { 4_000 };
         Self {
+            patience,
             lease_ms,
-            wait_ms: default.wait_for(lease_ms),
-            // Add one heartbeat interval to the tolerated stall, because the stall may begin just
-            // before the leader's next heartbeat.
-            suspect_ms: patience.0 + DOUBT_MS * 5 / 12,
-            adaptive,
-            default_timing: adaptive
-                && !map
-                    .get("patience")
-                    .is_some_and(|value| Millis::is_within(value, PATIENCE_LIMITS)),
-            ..default
+            wait_ms: self.wait_for(lease_ms),
+            // The stall may begin just before the leader's next heartbeat.
+            suspect_ms: patience.0 + HEARTBEAT_MS,
+            ..self
         }
     }
 
-    /// How long a candidate must wait before it takes over from a leader with a lease of this length, in milliseconds.
+    /// The [`takeover_wait`] for a lease of this length and the configured fencing time, in milliseconds.
     pub fn wait_for(&self, lease_ms: u64) -> u64 {
-        ((lease_ms + self.fence_ms) * 1003 / 1000 + 80).next_multiple_of(100)
+        takeover_wait(lease_ms, self.fence_ms)
     }
 
-    /// The time within which members notice an unresponsive leader and demand, through etcd, that
-    /// it renews its lease. The demand does not harm a working leader, and the wait before a
-    /// takeover starts only with the demand. So this time does not grow with `garden.patience`, the
-    /// tolerated stall of the leader.
-    pub fn doubt(&self) -> Duration {
-        self.pace(Duration::from_millis(self.lease_ms)).doubt
-    }
-
-    /// How long before the end of a lease of this `length` the agent begins a clean shutdown of PostgreSQL.
-    pub fn reserve(&self, length: Duration) -> Duration {
-        self.pace(length).reserve
-    }
-
-    /// The interval at which the leader extends its lease if it does not write each renewal to etcd
-    /// (`quiet_lease`). The lease must cover this interval, a tolerated stall (`patience`), the
-    /// recovery from that stall, and a clean shutdown.
+    /// The interval at which the leader extends its lease if it does not write each renewal to etcd. The lease must
+    /// cover this interval, a tolerated stall (`patience`), the recovery from that stall, and a clean shutdown.
     pub fn extend_every(&self) -> Duration {
-        let every = self.pace(Duration::from_millis(self.lease_ms)).extend_every;
-        every.max(Duration::from_millis(self.renew_ms))
-    }
-
-    /// The times that follow from the settings, for a lease of this `length`. They are not stored, because the journals
-    /// of released versions have only the settings.
-    fn pace(&self, length: Duration) -> Pace {
-        match self.adaptive {
-            true => Pace {
-                doubt: Duration::from_millis(DOUBT_MS),
-                reserve: RESERVE_MIN,
-                extend_every: length.saturating_sub(RESERVE_MIN + self.patience.duration()) * 5
-                    / 12,
-            },
-            false => Pace {
-                doubt: Duration::from_millis(self.suspect_ms),
-                reserve: (length / 5).max(RESERVE_MIN),
-                extend_every: length / 4,
-            },
-        }
-    }
-
-    fn safe() -> Self {
-        Self {
-            lease_ms: 8_000,
-            wait_ms: 8_600,
-            ..Self::default()
-        }
-    }
-
-    /// The lease timeouts of a `garden.profile`; `None` for an unknown name.
-    fn profile(name: &str, ttl: Duration) -> Option<Self> {
-        let safe = Self::safe();
-        Some(match name {
-            "safe" => safe,
-            "fast" => Self::default(),
-            "tuned" => Self {
-                lease_ms: 2_500,
-                fence_ms: 300,
-                wait_ms: 2_900,
-                renew_ms: 400,
-                ..safe
-            },
-            // Behaves like Patroni: an etcd outage of nearly `ttl` has no effect, and a failover without synchronous
-            // replication takes `ttl`.
-            "ttl" => {
-                let wait_ms = u64::try_from(ttl.as_millis()).unwrap_or(safe.wait_ms);
-                let lease_ms = wait_ms * 998 / 1000 - safe.fence_ms - 10;
-                Self {
-                    lease_ms,
-                    wait_ms,
-                    ..safe
-                }
-            }
-            _ => return None,
-        })
-    }
-
-    /// Describes the constraint that the lease timeouts violate, if any. A violation resets all
-    /// timeouts to the `safe` profile. So when adding a setting, make sure that its default meets
-    /// the constraints in every existing cluster.
-    fn problem(&self) -> Option<String> {
-        let bound = self
-            .lease_ms
-            .saturating_add(self.fence_ms)
-            .saturating_mul(1001);
-        if self.wait_ms.saturating_mul(999) <= bound {
-            return Some(format!(
-                "wait_ms={} must exceed (lease_ms + fence_ms) * 1.001 / 0.999",
-                self.wait_ms
-            ));
-        }
-        if self.renew_ms == 0 || self.renew_ms.saturating_mul(3) > self.lease_ms {
-            return Some(format!(
-                "renew_ms={} must be above 0 and at most lease_ms / 3",
-                self.renew_ms
-            ));
-        }
-        if self.suspect_ms < self.renew_ms.saturating_mul(3) {
-            return Some(format!(
-                "suspect_ms={} must be at least 3 * renew_ms",
-                self.suspect_ms
-            ));
-        }
-        if !(1_000..=TIME_MAX_MS).contains(&self.lease_ms) || self.fence_ms < 100 {
-            return Some(String::from(
-                "lease_ms must be 1000..600000 and fence_ms at least 100",
-            ));
-        }
-        None
+        let lease = Duration::from_millis(self.lease_ms);
+        let spare = lease.saturating_sub(RESERVE + self.patience.duration());
+        (spare * 5 / 12).max(RENEW_EVERY)
     }
 }
 

@@ -7,69 +7,28 @@ fn parse(document: Value) -> ClusterConfig {
 }
 
 #[test]
-fn every_profile_keeps_the_safety_condition() {
-    for profile in PROFILES {
-        for ttl in [20, 30, 31, 300] {
-            let read = parse(json!({"ttl": ttl, "garden": {"profile": profile}}));
-            assert_eq!(read.native.problem(), None, "{profile}, ttl {ttl}");
-            assert!(
-                read.notes.iter().all(|n| !n.contains("garden")),
-                "{:?}",
-                read.notes
-            );
-        }
-    }
-    let patient = parse(json!({"garden": {"profile": "ttl"}})).native;
-    assert_eq!((patient.wait_ms, patient.lease_ms), (30_000, 29_430));
-}
-
-#[test]
 fn the_short_lease_applies_only_if_the_primary_may_continue_without_etcd() {
     let lease = |document: Value| parse(document).native.lease_ms;
     assert_eq!(lease(json!({})), 6_000);
     assert_eq!(lease(json!({"failsafe_mode": true})), 6_000);
     assert_eq!(lease(json!({"failsafe_mode": false})), 8_000);
-    assert_eq!(lease(json!({"garden": {"quiet_lease": false}})), 8_000);
-    assert_eq!(lease(json!({"garden": {"wait_ms": 9_000}})), 8_000);
-    assert_eq!(
-        lease(json!({"garden": {"profile": "fast", "quiet_lease": false}})),
-        5_000
-    );
-}
-
-#[test]
-fn lease_times_that_could_allow_two_primaries_are_rejected() {
-    let read = parse(json!({"garden": {"wait_ms": 8_500}}));
-    assert_eq!(read.native, NativeConfig::safe());
-    assert!(
-        read.notes.iter().any(|note| note.contains("wait_ms=8500")),
-        "{:?}",
-        read.notes
-    );
-}
-
-#[test]
-fn invalid_lease_times_change_no_other_setting() {
-    let read = parse(json!({"garden": {"wait_ms": 1, "quiet_lease": false}})).native;
-    assert_eq!((read.wait_ms, read.quiet_lease), (8_600, false));
 }
 
 #[test]
 fn an_invalid_value_is_reported_and_changes_no_other_setting() {
     let read = parse(json!({"garden": {
-        "record_lease": "perhaps", "suspect_ms": "2000", "renew_ms": [], "quorum_failover": "off",
+        "record_lease": "perhaps", "fence_ms": [], "quorum_failover": "off",
     }}));
     let expected = NativeConfig {
-        suspect_ms: 2_000,
         quorum_failover: false,
-        ..NativeConfig::safe()
+        ..NativeConfig::default()
     };
     assert_eq!(read.native, expected);
     assert_eq!(
         read.notes,
         [
             "garden.record_lease: expected true or false; using true",
-            "garden.renew_ms: expected a whole number; using 500",
+            "garden.fence_ms: expected a whole number; using 500",
         ]
     );
 }
@@ -91,8 +50,8 @@ fn derived_lease_times_tolerate_a_stall_as_long_as_patience() {
             );
             let (native, patience) = (read.native, Duration::from_millis(ms));
             let length = Duration::from_millis(native.lease_ms);
-            assert!(length - native.reserve(length) - native.extend_every() > patience);
-            assert!(native.suspect_ms > ms && native.adaptive);
+            assert!(length - RESERVE - native.extend_every() > patience);
+            assert!(native.suspect_ms > ms);
         }
     }
     let native = parse(json!({})).native;
@@ -102,20 +61,35 @@ fn derived_lease_times_tolerate_a_stall_as_long_as_patience() {
     );
 }
 
+/// Each row has the takeover wait and the limit of silence that version 0.5.0 used.
 #[test]
-fn an_explicit_profile_or_time_takes_precedence_over_patience() {
-    let fast = parse(json!({"garden": {"profile": "fast", "patience": "9s"}}));
-    assert!(fast.notes.concat().contains("remove the profile"));
-    let fast = fast.native;
-    assert_eq!(
-        (fast.lease_ms, fast.suspect_ms, fast.adaptive),
-        (5_000, 1_500, false)
-    );
-    let own = parse(json!({"garden": {"suspect_ms": 6_000}})).native;
-    assert_eq!(
-        (own.lease_ms, own.suspect_ms, own.adaptive),
-        (8_000, 6_000, false)
-    );
+fn former_keys_are_read_as_the_smallest_patience_that_makes_no_takeover_sooner() {
+    #[rustfmt::skip]
+    let rows = [
+        (json!({"profile": "tuned"}), 2_900, 1_500, 1_000),
+        (json!({"profile": "fast"}), 5_600, 1_500, 3_000),
+        (json!({"profile": "safe", "renew_ms": 400}), 8_600, 1_500, 5_900),
+        (json!({"profile": "ttl"}), 30_000, 1_500, 27_300),
+        (json!({"profile": "misspelt"}), 8_600, 1_500, 5_900),
+        (json!({"profile": "fast", "patience": "9s"}), 5_600, 1_500, 9_000),
+        (json!({"profile": "fast", "fence_ms": 2_000}), 7_200, 1_500, 3_000),
+        (json!({"lease_ms": 20_000, "wait_ms": "21000"}), 21_000, 1_500, 18_300),
+        (json!({"suspect_ms": 12_000}), 8_600, 12_000, 11_400),
+        (json!({"wait_ms": 1}), 8_600, 1_500, 5_900),
+        (json!({"quiet_lease": false}), 8_600, 4_625, 5_900),
+        (json!({"quiet_lease": true}), 6_600, 4_625, 4_000),
+    ];
+    for (garden, wait_ms, suspect_ms, patience) in rows {
+        let ClusterConfig { native, notes, .. } = parse(json!({"garden": garden}));
+        assert!(native.wait_ms >= wait_ms && native.suspect_ms >= suspect_ms);
+        assert_eq!(native.patience, Millis(patience), "{garden}");
+        let told = format!("read as garden.patience={}", native.patience);
+        assert!(
+            matches!(&notes[..], [note] if note.contains(&told)),
+            "{notes:?}"
+        );
+    }
+    assert_eq!(parse(json!({"garden": {"profile": null}})).notes, [""; 0]);
 }
 
 #[test]
@@ -135,19 +109,18 @@ fn a_patience_that_cannot_be_used_is_reported_once() {
 }
 
 #[test]
-fn the_takeover_wait_follows_the_fencing_time_unless_it_is_set() {
-    let times = |garden: Value| {
-        let read = parse(json!({"garden": garden}));
-        (read.native.fence_ms, read.native.wait_ms, read.notes.len())
-    };
-    assert_eq!(times(json!({"fence_ms": 2000})), (2000, 10_200, 0));
-    assert_eq!(
-        times(json!({"fence_ms": 2000, "profile": "fast"})),
-        (2000, 7200, 0)
-    );
-    assert_eq!(
-        times(json!({"fence_ms": 2000, "wait_ms": 9000})),
-        (500, 8600, 1)
-    );
-    assert_eq!(times(json!({"fence_ms": i64::MAX})), (500, 8600, 1));
+fn the_fencing_time_changes_only_the_takeover_wait() {
+    for (written, fence_ms, wait_ms, warnings) in [
+        (1_000, 1_000, 7_200, 0),
+        (300, 500, 6_600, 1),
+        (i64::MAX, 600_000, 607_900, 1),
+    ] {
+        let read = parse(json!({"garden": {"fence_ms": written}}));
+        let expected = NativeConfig {
+            fence_ms,
+            wait_ms,
+            ..NativeConfig::default()
+        };
+        assert_eq!((read.native, read.notes.len()), (expected, warnings));
+    }
 }

@@ -27,7 +27,7 @@ pub type Members = BTreeMap<MemberName, String>;
 /// The `vouch_ms` that announces failsafe mode where no member confirms heartbeats. It is too short to extend a lease.
 pub const ANNOUNCEMENT_MS: u64 = 1;
 
-/// Whether failsafe mode is on. If `failsafe_mode` is not set, it is on while `quiet_lease` is in effect, because every
+/// Whether failsafe mode is on. If `failsafe_mode` is not set, it is on while `/record` is quiet, because every
 /// member then runs garden-agent and honours its failsafe grants.
 pub fn is_on(config: &ClusterConfig, view: Option<&ClusterView>) -> bool {
     let record = view.and_then(|view| view.record.as_ref());

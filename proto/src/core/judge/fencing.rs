@@ -9,7 +9,8 @@
 //! | `ttl`, after etcd has lost `/record` | keeps lease and fencing time within it: [`record_times`] |
 //! | `ttl`, while `/leader` is the lock, also after a failsafe grant | stops earlier: [`leads_for`] |
 
-use crate::config::{ClusterConfig, NativeConfig, Settings};
+use crate::config::garden::takeover_wait;
+use crate::config::{ClusterConfig, Settings};
 use crate::core::seen::{Guardian, Observation};
 use crate::dcs::LeaseRecord;
 use std::time::Duration;
@@ -46,11 +47,7 @@ pub fn record_times(config: &ClusterConfig, lease_ms: u64, fencing: Duration) ->
     if fence_ms <= native.fence_ms {
         return (lease_ms, usual);
     }
-    let needed = NativeConfig {
-        fence_ms,
-        ..native.clone()
-    }
-    .wait_for(lease_ms);
+    let needed = takeover_wait(lease_ms, fence_ms);
     let wait = needed
         .min(config.timing.ttl().as_secs().saturating_mul(1000))
         .max(usual);
@@ -92,8 +89,8 @@ mod tests {
     fn a_slow_leader_is_dead_before_any_wait_of_the_others_ends() {
         let sections = [
             json!({}),
-            json!({"profile": "tuned"}),
-            json!({"profile": "ttl"}),
+            json!({"patience": "1s"}),
+            json!({"patience": "17s"}),
             json!({"patience": "1min"}),
         ];
         for (garden, ttl) in sections

@@ -6,8 +6,8 @@
 //! transaction, so all members switch at one revision.
 
 use super::fencing;
-use crate::config::garden::RESERVE_MIN;
-use crate::config::{NativeConfig, Settings};
+use crate::config::Settings;
+use crate::config::garden::RESERVE;
 use crate::core::seen::{Armed, DataDir, HeldRecord, Memory, Observation, Process, Session, Sql};
 use crate::dcs::{ClusterView, LeaseRecord, RecordState};
 use crate::ids::{Epoch, MemberName};
@@ -70,22 +70,12 @@ impl Tenure {
     /// last one from `/record`, so that it never decreases.
     pub fn compatible(session: &Session, epoch: Epoch, fencing: Duration) -> Self {
         let length = fencing::leads_for(session.ttl, fencing);
-        Self::new(
-            epoch,
-            session.sent_at,
-            length,
-            (length / 5).max(RESERVE_MIN),
-        )
+        Self::new(epoch, session.sent_at, length, (length / 5).max(RESERVE))
     }
 
     /// While `/record` is the lock, the deadline is the first attempt of the last renewal plus the lease length.
-    pub fn native(held: &HeldRecord, config: &NativeConfig) -> Self {
-        Self::new(
-            held.epoch,
-            held.sent_at,
-            held.length,
-            config.reserve(held.length),
-        )
+    pub fn native(held: &HeldRecord) -> Self {
+        Self::new(held.epoch, held.sent_at, held.length, RESERVE)
     }
 
     /// Whether PostgreSQL would be killed before this etcd lease can expire, allowing 1000 ppm of
@@ -181,7 +171,7 @@ fn own_record(o: &Observation, view: &ClusterView, s: &Settings) -> Option<Tenur
         && record.epoch == held.epoch
         // A Patroni member may have taken `/leader` by its own rules, and is then the leader.
         && view.leader_name().is_none_or(|name| *name == s.me);
-    ours.then(|| Tenure::native(held, &s.cluster.native))
+    ours.then(|| Tenure::native(held))
 }
 
 /// Whether `/record` has our name but another address. The writer may be this member before it moved, or a copy of it

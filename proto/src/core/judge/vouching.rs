@@ -14,6 +14,7 @@
 //! by the maximum interval between two checks.
 
 use crate::config::ClusterConfig;
+use crate::config::garden::DOUBT;
 use crate::dcs::{ClusterView, Key, Watched};
 use crate::ids::{MemberName, Revision};
 use serde::{Deserialize, Serialize};
@@ -112,8 +113,8 @@ pub fn verdict(heard: &Heard, members: &[MemberName], question: u64) -> Option<b
 /// The heartbeat interval. It divides `every`, the interval of lease extensions, so that the leader
 /// wakes once for both. It is less than half the failure detection time, which leaves room for a
 /// member to query the leader directly, and then to request a renewal through etcd.
-pub fn heartbeat_every(config: &ClusterConfig, every: Duration) -> Duration {
-    let most = (config.native.doubt().as_millis() * 5 / 12).max(1);
+pub fn heartbeat_every(every: Duration) -> Duration {
+    let most = DOUBT.as_millis() * 5 / 12;
     let parts = u32::try_from(every.as_millis().div_ceil(most)).unwrap_or(u32::MAX);
     every / parts.max(1)
 }
@@ -138,7 +139,6 @@ mod tests {
     use super::*;
     use crate::dcs::{Entry, Snapshot};
     use crate::ids::LeaseId;
-    use serde_json::json;
 
     fn watched(keys: &[(&str, i64)]) -> Watched {
         let mut watched = Watched::default();
@@ -210,10 +210,8 @@ mod tests {
 
     #[test]
     fn heartbeats_divide_the_time_between_two_extensions() {
-        for (profile, every, expected) in [("fast", 1_250, 625), ("safe", 2_000, 500)] {
-            let document = json!({"garden": {"profile": profile}});
-            let config = ClusterConfig::parse(document.as_object().expect("an object"));
-            let found = heartbeat_every(&config, Duration::from_millis(every));
+        for (every, expected) in [(1_250, 625), (2_000, 500)] {
+            let found = heartbeat_every(Duration::from_millis(every));
             assert_eq!(found.as_millis(), expected);
         }
     }

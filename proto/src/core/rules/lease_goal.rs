@@ -3,9 +3,10 @@
 use super::context::Context;
 use super::steps::epochs;
 use super::steps::peers;
-use super::steps::stalls::{is_recent, long_lease_ms, may_be_quiet};
+use super::steps::stalls::{is_recent, long_lease_ms};
+use crate::config::garden::RENEW_EVERY;
 use crate::core::decision::LeaseGoal;
-use crate::core::judge::{failsafe, fencing, vouching};
+use crate::core::judge::{failsafe, fencing, protocol, vouching};
 use crate::core::seen::Armed;
 use crate::core::seen::PeerAnswer;
 use crate::dcs::PlannedChange;
@@ -30,12 +31,12 @@ pub fn lease_goal(cx: &mut Context) -> LeaseGoal {
         return LeaseGoal::Leader { ttl };
     };
     let record = view.record.as_ref().map(|entry| &entry.record);
-    // Do not begin `quiet_lease` (renewing `/record` only on request) while a member is absent. It
+    // Do not begin to renew `/record` only on request while a member is absent. It
     // may run an old version, which cannot request a renewal and would wait a week before a
     // takeover.
     let was_quiet = record.is_some_and(|record| record.challenge_ms.is_some());
     let all_known = was_quiet || failsafe::absent(view).next().is_none();
-    let may_be_quiet = may_be_quiet(&cx.settings.cluster, view);
+    let may_be_quiet = protocol::all_challenge(view);
     let quiet = may_be_quiet && all_known;
     let (length, wait) = lengths(cx, view, may_be_quiet);
     let (every, heartbeat, vouched) = if quiet {
@@ -49,11 +50,10 @@ pub fn lease_goal(cx: &mut Context) -> LeaseGoal {
                 .max(length.saturating_sub(native.patience.duration()) / 4),
             _ => native.extend_every(),
         };
-        let heartbeat = vouching::heartbeat_every(config, every);
+        let heartbeat = vouching::heartbeat_every(every);
         (every, heartbeat, vouching::vouched_for(config, view))
     } else {
-        let every = Duration::from_millis(native.renew_ms);
-        (every, Duration::ZERO, Duration::ZERO)
+        (RENEW_EVERY, Duration::ZERO, Duration::ZERO)
     };
     cx.memory.stalls.lease_ordered(length, every);
     match &view.record {
@@ -93,7 +93,7 @@ fn lengths(cx: &mut Context, view: &ClusterView, may_be_quiet: bool) -> (Duratio
         config.failsafe_mode.is_none() && (stays_alone || failsafe::absent(view).next().is_some());
     let stalls = cx.memory.stalls;
     let lately = |at| is_recent(cx, at);
-    let lease_ms = if !native.adaptive || !may_be_quiet {
+    let lease_ms = if !may_be_quiet {
         native.lease_ms
     } else if lately(stalls.last_at()) || no_consent || member_lost {
         long_lease_ms(config)
@@ -122,7 +122,7 @@ fn has_lost_a_member(cx: &mut Context) -> bool {
     let hands_over = cx.request().is_some()
         && !super::preparation::is_working(cx, PlannedChange::Switchover)
         && !super::handover::runs_checkpoint(cx);
-    if !missed || !cx.settings.cluster.native.adaptive || hands_over {
+    if !missed || hands_over {
         return false;
     }
     let whom = peers::present(cx);

@@ -9,7 +9,7 @@ struct Leader {
 }
 
 impl Leader {
-    /// A leader with `quiet_lease` that has written `/record` at second 2, with revision 11.
+    /// A leader with a quiet record that has written `/record` at second 2, with revision 11.
     fn quiet() -> Self {
         let held = HeldRecord {
             epoch: Epoch(3),

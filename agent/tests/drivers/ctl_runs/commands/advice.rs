@@ -128,7 +128,7 @@ async fn doctor_warns_a_patroni_cluster_of_the_shorter_lease() {
     super::diagnosis::healthy(&stage);
     for (config, told) in [
         (r#"{"ttl":60}"#, true),
-        (r#"{"ttl":60,"garden":{"profile":"ttl"}}"#, false),
+        (r#"{"ttl":60,"garden":{"patience":"30s"}}"#, false),
         (r#"{"ttl":60,"garden":{"record_lease":false}}"#, false),
     ] {
         stage.put(&stage.usual_but(&[("config", config)])).await;

@@ -136,16 +136,9 @@ fn assert_config_fits_together(config: &ClusterConfig) {
         wait * 999 > u128::saturating_add(lease, fence) * 1001,
         "{native:?}"
     );
+    assert!(native.suspect_ms > native.patience.0, "{native:?}");
     assert!(
-        native.renew_ms > 0 && u128::from(native.renew_ms) * 3 <= lease,
-        "{native:?}"
-    );
-    assert!(
-        u128::from(native.suspect_ms) >= u128::from(native.renew_ms) * 3,
-        "{native:?}"
-    );
-    assert!(
-        (1_000..=600_000).contains(&lease) && fence >= 100,
+        (3_000..=604_000).contains(&lease) && fence >= 500,
         "{native:?}"
     );
     assert!(config.standby_cluster.is_none() || config.synchronous_mode == SyncMode::Off);

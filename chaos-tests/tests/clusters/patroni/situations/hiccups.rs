@@ -24,7 +24,7 @@ pub const SITUATIONS: &[Situation] = &[
         course: |stage, before, seen| Box::pin(hiccup(stage, before, seen, Hiccup::Leader)),
     },
     Situation {
-        name: "garden.profile: ttl, and the leader's machine stands still for 12 s",
+        name: "garden.patience: 16s, and the leader's machine stands still for 12 s",
         differs: "",
         always: false,
         course: |stage, before, seen| Box::pin(hiccup(stage, before, seen, Hiccup::PatientLeader)),
@@ -42,7 +42,7 @@ enum Hiccup {
 const CYCLES: Duration = Duration::from_secs(6);
 
 async fn hiccup(stage: &Stage, before: &Settled, seen: &mut Seen, kind: Hiccup) -> Result<()> {
-    let garden = (kind == Hiccup::PatientLeader).then(|| json!({"profile": "ttl"}));
+    let garden = (kind == Hiccup::PatientLeader).then(|| json!({"patience": "16s"}));
     let defaults = json!({"ttl": 30, "retry_timeout": 10, "failsafe_mode": null, "garden": garden});
     stage.cluster.patch(defaults).await?;
     sleep(CYCLES).await;

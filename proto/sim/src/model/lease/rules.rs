@@ -350,6 +350,6 @@ pub fn fences(armed: Option<(u8, i8)>) -> bool {
 
 /// The ticks until the deadline, as the production code computes it.
 pub fn left(hold: &Hold) -> u8 {
-    let tenure = Tenure::native(&held(hold), &Default::default());
+    let tenure = Tenure::native(&held(hold));
     u8::try_from(NOW.until(tenure.deadline).as_nanos() / TICK.as_nanos()).unwrap()
 }

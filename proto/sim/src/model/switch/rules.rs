@@ -158,7 +158,7 @@ fn build(model: &Switch, n: u8, ask: Ask, node: &Node, highest: u8) -> Option<Tx
             &session(model, node.session?),
         )),
         Ask::GoCompatible => {
-            let tenure = Tenure::native(&held(model, node.hold?), &Default::default());
+            let tenure = Tenure::native(&held(model, node.hold?));
             let fencing = std::time::Duration::from_millis(s.cluster.native.fence_ms);
             let outlasts = tenure.ends_before(&session(model, node.session?), fencing);
             let may = outlasts || model.is(Mutation::SessionNeedNotOutlast);

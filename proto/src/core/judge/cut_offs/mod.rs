@@ -143,7 +143,7 @@ pub fn may_vote(view: &ClusterView, me: &MemberName, wal_epoch: Epoch) -> bool {
 pub const CHALLENGE_DELAY: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// How long a leader with a lease of `lease_ms` may be unresponsive before its standbys disconnect
-/// from it. This is `suspect_ms`, plus the amount by which the lease is longer than configured (at
+/// from it. This is `garden.patience` and one heartbeat, plus the amount by which the lease is longer than configured (at
 /// most `garden.patience`).
 pub fn silence_limit(lease_ms: u64, config: &ClusterConfig) -> std::time::Duration {
     let native = &config.native;

@@ -6,10 +6,11 @@
 //! | its agent answers, its kernel accepts connections, or WAL or heartbeats arrive | alive: only the end of its lease replaces it |
 //! | its machine refuses connections to the agent, and our stream continues | alive: the agent is being restarted |
 //! | its machine refuses connections to the agent, and our stream has ended | dead: at once |
-//! | nothing | silent: after `suspect_ms` without a sign of life |
+//! | nothing | silent: after `garden.patience` and one heartbeat without a sign of life |
 //!
 //! Only the agent's port is tried, so an overloaded PostgreSQL loses no connection and no WAL sender to these checks.
 
+use crate::config::garden::DOUBT;
 use crate::core::decision::Action;
 use crate::core::judge::cut_offs;
 use crate::core::reason::Reason;
@@ -37,7 +38,7 @@ pub fn suspect(
     let seen = seen.filter(|seen| seen.modified == entry.modified)?.since;
     let alive = last_sign(cx, entry, seen, leader, sample);
     let silence = allowed_silence(cx, entry);
-    let first_look = renewal_limit(cx, entry).map(|limit| seen + limit);
+    let first_look = renewal_limit(entry).map(|limit| seen + limit);
     if first_look.is_none_or(|at| now < at) {
         cx.memory.suspicion.interrupt();
         cx.wake(first_look?);
@@ -90,10 +91,7 @@ pub(super) fn allowed_silence(cx: &mut Context, entry: &RecordEntry) -> Duration
     let config = &cx.settings.cluster;
     let limit = cut_offs::silence_limit(entry.record.l_ms, config);
     let renewal = (entry.record.epoch, entry.record.seq);
-    match config.native.adaptive {
-        true => cx.memory.doubt.longest_silence(renewal, limit),
-        false => limit,
-    }
+    cx.memory.doubt.longest_silence(renewal, limit)
 }
 
 /// Whether `/record` is unchanged although etcd works. An outage of etcd stops the renewals, too, and a cut-off could
@@ -142,12 +140,11 @@ fn last_sign(
 
 /// How long `/record` may remain unchanged before we check the leader. `None` if the leader renews it only on request,
 /// and no member has requested that.
-fn renewal_limit(cx: &Context, entry: &RecordEntry) -> Option<Duration> {
-    let limit = cx.settings.cluster.native.doubt();
+fn renewal_limit(entry: &RecordEntry) -> Option<Duration> {
     match (entry.record.challenge_ms, &entry.record.challenger) {
-        (None, _) => Some(limit),
+        (None, _) => Some(DOUBT),
         // A leader that can reach etcd renews at once when a member requests it.
-        (Some(_), Some(_)) => Some(limit / 4),
+        (Some(_), Some(_)) => Some(DOUBT / 4),
         (Some(_), None) => None,
     }
 }

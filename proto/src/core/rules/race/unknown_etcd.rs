@@ -2,6 +2,7 @@
 //! present state of this cluster.
 
 use super::answers;
+use crate::config::garden::RESERVE;
 use crate::core::decision::LogLevel;
 use crate::core::judge::protocol;
 use crate::core::rules::context::Context;
@@ -28,8 +29,7 @@ pub fn may_be_superseded(cx: &mut Context) -> Option<bool> {
     }
     let since = cx.memory.race.free_since()?;
     // After a pause there is no deadline, and another member may take over after the takeover wait (guarantee S2).
-    let reserve = native.reserve(Duration::from_millis(native.lease_ms));
-    let until = since + Duration::from_millis(native.wait_ms).saturating_sub(reserve);
+    let until = since + Duration::from_millis(native.wait_ms).saturating_sub(RESERVE);
     if cx.seen.guardian.armed.is_none() {
         if cx.seen.now >= until {
             return Some(true);

@@ -8,6 +8,7 @@
 //! ```
 
 use super::{outdated, peers};
+use crate::config::garden::DOUBT;
 use crate::core::judge::tenure::Lock;
 use crate::core::judge::transactions;
 use crate::core::rules::context::Context;
@@ -58,7 +59,7 @@ pub fn watch_leader(cx: &mut Context) {
         .confirmed(signs.confirmed, seen, cx.seen.now);
     // The first half of the detection time allows two requests to the leader's agent; the second half is for the
     // renewal request through etcd.
-    let patience = cx.settings.cluster.native.doubt() / 2;
+    let patience = DOUBT / 2;
     let challenges = cx.memory.doubt.challenges();
     let asked = peers::received_from(cx, &leader, heard).map(|answer| answer.asked_at);
     let heartbeat = heartbeat(cx, &leader, &entry.record);

@@ -5,7 +5,6 @@ use crate::core::decision::LogLevel;
 use crate::core::judge::protocol;
 use crate::core::judge::tenure::Lock;
 use crate::core::rules::context::Context;
-use crate::dcs::ClusterView;
 use crate::time::MonoTime;
 use std::time::Duration;
 
@@ -55,11 +54,6 @@ pub fn take_note(cx: &mut Context) {
     }
 }
 
-/// Whether the leader may renew `/record` only on request. Only then does its lease grow.
-pub fn may_be_quiet(config: &ClusterConfig, view: &ClusterView) -> bool {
-    config.native.quiet_lease && protocol::all_challenge(view)
-}
-
 /// The lease for times in which a short one would stop a healthy leader, in milliseconds. It is about as long as a
 /// Patroni leader survives without etcd.
 pub fn long_lease_ms(config: &ClusterConfig) -> u64 {
@@ -76,8 +70,7 @@ pub fn is_recent(cx: &Context, at: Option<MonoTime>) -> bool {
 /// The worst case: after a slow claim, the next leader that is lost at once is replaced later, but before `ttl`.
 pub fn first_lease_ms(cx: &Context) -> u64 {
     let config = &cx.settings.cluster;
-    let may_grow =
-        config.native.adaptive && cx.view().is_some_and(|view| may_be_quiet(config, view));
+    let may_grow = cx.view().is_some_and(protocol::all_challenge);
     match may_grow && is_recent(cx, cx.memory.stalls.slow_claim_at()) {
         true => long_lease_ms(config),
         false => config.native.lease_ms,

@@ -22,9 +22,7 @@ use std::time::Duration;
 /// Whether the standbys may be taking over. Also sets when the health checks begin to fail.
 pub(super) fn may_be_replaced(cx: &mut Context, tenure: &Tenure) -> bool {
     let (config, now) = (&cx.settings.cluster, cx.seen.now);
-    // With a profile the lease is extended less often than the standbys wait.
-    let (Some(view), Some(held), true) = (cx.view(), cx.seen.dcs.held, config.native.adaptive)
-    else {
+    let (Some(view), Some(held)) = (cx.view(), cx.seen.dcs.held) else {
         return false;
     };
     let (between, length) = last_extension(cx, tenure, &held);

@@ -20,6 +20,7 @@ pub use deadline::{may_open, ready_to_publish, within};
 pub use grants::is_granted;
 
 use super::stop;
+use crate::config::garden::RESERVE;
 use crate::core::decision::Action;
 use crate::core::judge::exposure::{self, Exposure};
 use crate::core::judge::tenure::{Lock, Tenure};
@@ -28,7 +29,6 @@ use crate::core::rules::context::Context;
 use crate::core::seen::{Job, Sql, StopMode, StopReason, Task};
 use crate::dcs::Trouble;
 use crate::time::MonoTime;
-use std::time::Duration;
 
 /// Applies the table. Returns the reason if no other rule may act on PostgreSQL in this decision.
 pub fn decide(cx: &mut Context) -> Option<Reason> {
@@ -131,11 +131,8 @@ fn without_lock(cx: &mut Context, since: MonoTime) -> Option<Reason> {
         return stop::cancel_job(cx, "the leader lock is not ours");
     }
     let (now, config) = (cx.seen.now, &cx.settings.cluster);
-    let reserve = config
-        .native
-        .reserve(Duration::from_millis(config.native.lease_ms));
     // No member takes over before our last deadline, unless our standbys have disconnected from us.
-    let guarded = cx.seen.guardian.armed.map(|armed| armed.deadline - reserve);
+    let guarded = cx.seen.guardian.armed.map(|armed| armed.deadline - RESERVE);
     let resumed = since.max(cx.memory.paused_at.unwrap_or(since));
     let to_reclaim = guarded.unwrap_or(resumed + config.timing.retry_timeout());
     // An unresponsive primary cannot show that it is fit to take the lock again.
