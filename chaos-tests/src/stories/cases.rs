@@ -28,7 +28,7 @@ pub static CASES: [Case; 6] = [
     },
     Case {
         name: "copy-joins-a-full-leader",
-        story: "2 strict apart clients-pile-up: standby-copied",
+        story: "2 strict apart clients-pile-up: standby-copied for 25s",
         counts_from_end: true,
     },
     Case {

@@ -3,8 +3,8 @@
 use super::events::BOOT;
 use super::habits::{Habit, wal_dir};
 use super::stage::{Cast, Stage, backup_source};
-use crate::{disks, process};
-use anyhow::{Context, Result, ensure};
+use crate::process;
+use anyhow::{Result, ensure};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -55,20 +55,17 @@ pub async fn try_backup(stage: &Stage, cast: Cast, age: Duration) -> Result<()> 
     stage.boot(cast.standby)
 }
 
-/// Shuts the standby down for this time, and then gives it a snapshot of the leader's data.
-pub async fn copy_leader(stage: &Stage, cast: Cast, down: Duration) -> Result<()> {
-    let leader = stage.member(cast.leader)?;
+/// Replaces the standby's data by a cold copy of the leader's. The standby boots this much later than the leader.
+pub async fn copy_leader(stage: &Stage, cast: Cast, later: Duration) -> Result<()> {
     let data = remove_data(stage, cast.standby)?;
-    sleep(down).await;
-    // A condition may have taken all connections. The copy is valid without this checkpoint, too.
-    let _ = leader.sql("CHECKPOINT").await;
+    stage.shut_down(&[cast.leader])?;
     let script = r#"cp -aLT "$0" "$1" && cd "$1" && rm -rf postmaster.pid garden.*"#;
     let mut copy = Command::new("sh");
-    copy.args(["-c", script]).arg(leader.data_dir()).arg(data);
-    let disk = leader.disk().context("the leader has no disk")?;
-    disks::freeze(&disk)?;
-    let copied = process::tool(copy, "");
-    disks::thaw(&disk).and(copied)?;
+    copy.args(["-c", script]);
+    copy.arg(stage.member(cast.leader)?.data_dir()).arg(data);
+    process::tool(copy, "")?;
+    stage.boot(cast.leader)?;
+    sleep(later).await;
     stage.boot(cast.standby)
 }
 

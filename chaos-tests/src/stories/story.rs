@@ -125,7 +125,7 @@ pub enum Event {
     StandbyRestored,
     /// The standby's data is replaced by an older backup, which is first tested as a primary.
     StandbyTried,
-    /// The standby is shut down, and its data is then replaced by a snapshot of the leader's.
+    /// The standby's data is replaced by a copy of the leader's, which is shut down for that.
     StandbyCopied,
     /// All machines lose power, and the leader's stays off.
     OnlyStandbysReturn,
@@ -184,7 +184,7 @@ impl Event {
         ) || matches!(
             self,
             PostmasterCrashes | StopByHand | RestartByHand | Switchover | Failover | Restart
-        ) || self == Self::OnlyStandbysReturn
+        ) || matches!(self, Self::OnlyStandbysReturn | Self::StandbyCopied)
     }
 }
 
