@@ -167,6 +167,10 @@ fn shown(mutation: Mutation, mut o: Observation, s: &Settings) -> Observation {
             for caller in o.failsafe_caller.iter_mut() {
                 caller.name = "not to be followed".into();
             }
+            // Otherwise the leader would stop by itself after `ttl`.
+            for status in o.peers.values_mut().filter_map(|a| a.status.as_mut()) {
+                status.reaches_etcd &= !leads;
+            }
         }
         _ => {}
     }

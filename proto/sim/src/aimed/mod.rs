@@ -8,7 +8,7 @@ mod shapes;
 use super::clock::{MS, T};
 use super::faults::{Fault, Kind};
 use super::mutation::Mutation;
-use super::run::{Nursery, Plan, Shape};
+use super::run::{Conditions, Nursery, Plan, Shape};
 use proto::config::ClusterConfig;
 use shapes::*;
 
@@ -16,6 +16,7 @@ use shapes::*;
 struct Aim<'r> {
     rng: &'r mut fastrand::Rng,
     faults: Vec<Fault>,
+    conditions: Conditions,
     config: ClusterConfig,
     /// The primary, and its standbys.
     p: usize,
@@ -345,6 +346,7 @@ pub fn plan(mutation: Mutation, seed: u64, nursery: &mut Nursery) -> Option<Plan
     let mut aim = Aim {
         rng: &mut rng,
         faults: Vec::new(),
+        conditions: Conditions::default(),
         config: ClusterConfig::parse(&shape.document()),
         p,
         a: standbys.first().copied().unwrap_or(p),
@@ -357,7 +359,7 @@ pub fn plan(mutation: Mutation, seed: u64, nursery: &mut Nursery) -> Option<Plan
         shape,
         birth,
         archive: mutation == Mutation::LatestTimeline,
-        conditions: Default::default(),
+        conditions: aim.conditions,
         mutation: Some(mutation),
     };
     Some(plan.stretched(stretch))

@@ -89,14 +89,18 @@ fn late_renewal(aim: &mut Aim<'_>) {
     aim.mute(aim.p, (from + muted + open, lasts));
 }
 
-/// The leader's write of `/sync` is delayed, and the leader dies and is replaced meanwhile.
+/// A primary that was replaced while it was isolated writes `/sync` again as soon as it reconnects. Only behind a
+/// firewall that rejects packets is it replaced before it stops by itself.
 fn late_key(aim: &mut Aim<'_>) {
-    let (tagged, slow) = (aim.ms(200, 900), aim.ms(100, 600));
-    // A standby's crash makes the leader write `/sync`.
-    aim.on(Kind::PgCrash, aim.a, (tagged, 100));
-    aim.slow_etcd((tagged, slow), 2_499);
-    aim.on(Kind::AgentCrash, aim.p, (tagged + slow, 9_000));
-    aim.on(Kind::PgCrash, aim.p, (tagged + slow, 100));
+    aim.conditions.rejecting = true;
+    let away = aim.ms(2_500, 3_200);
+    // The crash gives the primary a standby to remove from `/sync`.
+    let crash = away - aim.ms(200, 300);
+    aim.on(Kind::PgCrash, aim.a, (crash, 100));
+    // That standby does not learn of the next leader, and acknowledges for the old one.
+    aim.on(Kind::AgentFreeze, aim.a, (away, 6_000));
+    let lasts = aim.ms(500, aim.config.native.patience.0 / 2);
+    aim.fault(Kind::Isolate, aim.p, aim.p, (away, lasts), 1);
 }
 
 /// One standby publishes a cut-off (it has disconnected from the primary), then reaches the primary again and withdraws
@@ -123,8 +127,7 @@ fn late_cut_off(aim: &mut Aim<'_>) {
     let (due, back) = (from + silence, aim.ms(850, 1_200));
     aim.on(Kind::AgentFreeze, aim.p, (from, silence + back));
     aim.cut(Kind::CutPg, aim.p, aim.b, (from, silence + 2_500));
-    let muted = aim.ms(0, 400);
-    aim.mute(aim.b, (due + muted - 300, 1_100 - muted));
+    aim.mute(aim.b, (due - 400, 1_200));
     let slow = (due + aim.ms(2_000, 2_900), aim.ms(250, 500));
     aim.slow_etcd(slow, 2_499);
 }
@@ -135,12 +138,15 @@ fn longer_and_older(aim: &mut Aim<'_>) {
     let due = aim.silence();
     let away = due + aim.ms(1_000, 1_800);
     aim.fault(Kind::Isolate, aim.p, aim.p, (100, away), 1);
-    let down = (due - aim.ms(100, 1_000), aim.ms(100, 1_500));
+    let down = (due - aim.ms(100, 1_000), aim.ms(100, 1_000));
     aim.on(Kind::PowerLoss, aim.p, down);
-    // The successor cannot reload after its promotion, so it cannot remove the old primary from `/sync`.
+    // The successor must not remove the old primary from `/sync`: it cannot reload, or has no other standby.
     let broken = due + aim.ms(100, 800);
-    aim.on(Kind::FilesBroken, aim.a.min(aim.b), (broken, 3_000));
-    let lost = due + aim.ms(1_000, 2_200);
+    match aim.rng.bool() {
+        true => aim.on(Kind::FilesBroken, aim.a.min(aim.b), (broken, 3_000)),
+        false => aim.cut(Kind::CutPg, aim.a, aim.b, (100, 4 * due)),
+    }
+    let lost = away + aim.ms(300, 1_200);
     aim.on_primary(Kind::PowerLoss, (lost, 4 * due), 0);
 }
 
