@@ -68,7 +68,7 @@ pub const KEYS: &[Key] = &[
     key("name", Text, "required", "Name of this member, unique in the cluster.").env("PATRONI_NAME"),
     key("scope", Text, "required", "Name of the cluster.").env("PATRONI_SCOPE"),
     key("namespace", Text, "/service", "Prefix of all keys in etcd.").env("PATRONI_NAMESPACE"),
-    key("site", Text, "", "Location of this member, such as a data centre. Clones prefer a source in the same site. Among equally fit standbys with the same WAL position, one in the leader's site is promoted.").env("PATRONI_SITE"),
+    key("site", Text, "", "Location of this member, such as a data centre, for synchronous_cross_site. Clones prefer a source in the same site. Among equally fit standbys with the same WAL position, one in the leader's site is promoted.").env("PATRONI_SITE"),
     key("thread_pool_size", Number(5), "5", "Accepted, without effect.").env("PATRONI_THREAD_POOL_SIZE"),
     key("thread_stack_size", Amount, "512kB", "Accepted, without effect.").env("PATRONI_THREAD_STACK_SIZE"),
 
@@ -160,6 +160,7 @@ pub const KEYS: &[Key] = &[
     key("bootstrap.dcs.synchronous_mode", FlagOrWord(&["quorum"]), "quorum", "Commits wait for a standby, or with quorum for any of several standbys. The leader writes a missing value once every member runs this version, unless you manage commits in another way."),
     key("bootstrap.dcs.synchronous_mode_strict", Flag, "", "Commits wait even while there is no standby. If not set, it is on once three members that may be synchronous have joined."),
     key("bootstrap.dcs.synchronous_node_count", Whole, "1", "Number of standbys that commits wait for."),
+    key("bootstrap.dcs.synchronous_cross_site", Word(&["any", "prefer_remote", "remote_only"]), "any", "Whether commits wait for a standby in another site than the leader's. A new cluster whose first member has a site gets prefer_remote."),
     key("bootstrap.dcs.failsafe_mode", Flag, "", "While etcd is down, a primary that reaches all members keeps running. On by default if all members are garden-agent."),
     key("bootstrap.dcs.check_timeline", Flag, "false", "Only a standby on the newest timeline can take over."),
     key("bootstrap.dcs.pause", Flag, "false", "Maintenance mode: no automatic failover, and PostgreSQL is left alone."),

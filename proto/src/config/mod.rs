@@ -39,6 +39,29 @@ pub enum SyncMode {
     Quorum,
 }
 
+/// `synchronous_cross_site`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CrossSite {
+    /// Sites do not matter for commits.
+    #[default]
+    Any,
+    /// Standbys in other sites are synchronous. Local ones fill in while too few of those keep up.
+    PreferRemote,
+    /// Only standbys in other sites become synchronous.
+    RemoteOnly,
+}
+
+impl CrossSite {
+    /// The key in the dynamic configuration.
+    pub const KEY: &str = "synchronous_cross_site";
+
+    /// Reads a value; `None` if it is invalid.
+    pub fn parse(value: &Value) -> Option<Self> {
+        Self::deserialize(Value::from(value.as_str()?.to_lowercase())).ok()
+    }
+}
+
 /// The part of the dynamic configuration that the decision rules use.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ClusterConfig {
@@ -72,6 +95,9 @@ pub struct ClusterConfig {
     pub unset: Unset,
     /// Wanted number of synchronous standbys.
     pub synchronous_node_count: u32,
+    /// Whether the synchronous standbys are chosen by their sites.
+    #[serde(default)]
+    pub synchronous_cross_site: CrossSite,
     /// Whether the primary continues during an etcd outage if every member responds. `None` if not set; see
     /// [`failsafe::is_on`](crate::core::judge::failsafe::is_on).
     pub failsafe_mode: Option<bool>,
@@ -186,6 +212,8 @@ impl ClusterConfig {
             synchronous_mode_strict: strict,
             unset: Unset::parse(doc),
             synchronous_node_count: u32::try_from(count.max(i64::from(strict))).unwrap_or(1),
+            synchronous_cross_site: (doc.get(CrossSite::KEY).and_then(CrossSite::parse))
+                .unwrap_or_default(),
             failsafe_mode: read.choice("failsafe_mode"),
             check_timeline: read.flag("check_timeline"),
             pause: read.flag("pause"),

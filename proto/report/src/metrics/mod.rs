@@ -408,6 +408,11 @@ fn health_part(page: &mut Page, published: &Published) {
         published.commits_alone(),
     );
     page.flag(
+        "garden_agent_commits_without_other_site",
+        "1 while this primary acknowledges commits that no other site has, although synchronous_cross_site asks for that.",
+        published.commits_stay_in_site(),
+    );
+    page.flag(
         "garden_agent_postgres_stalled",
         "1 while writes to the disk of PostgreSQL hang or fail, or PostgreSQL accepts no new session.",
         published.trouble.is_some_and(Trouble::hangs),

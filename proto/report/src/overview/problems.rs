@@ -6,7 +6,9 @@ use super::{EtcdState, Facts, NoReport, Severity, forecast, verdict};
 use crate::rest::MemberReport;
 use crate::rest::live::SILENT;
 use proto::config::Tags;
+use proto::core::judge::defaults::joined;
 use proto::core::judge::election::Obstacle;
+use proto::core::judge::sites::Sites;
 use proto::core::reason::{Cause, advice, with_advice};
 use proto::dcs::MemberRecord;
 use proto::ids::MemberName;
@@ -212,7 +214,8 @@ pub fn unknown_cluster(facts: &Facts) -> Option<Problem> {
 /// Reports that all commits hang: too few synchronous standbys are streaming, and
 /// `synchronous_mode_strict` requires them; or they stream, but confirm nothing.
 pub fn commits_blocked(facts: &Facts) -> Option<Problem> {
-    too_few_standbys(facts).or_else(|| {
+    let lacking = no_remote_standby(facts).or_else(|| too_few_standbys(facts));
+    lacking.or_else(|| {
         let seconds = facts.report(facts.leader()?)?.commits_wait_seconds?;
         let fact = format!("commits have waited {seconds} s for the synchronous standbys");
         let action = match facts.view.sync.standbys.is_empty() {
@@ -222,6 +225,28 @@ pub fn commits_blocked(facts: &Facts) -> Option<Problem> {
             false => "Check their logs, their disks, and the network to them",
         };
         Some(Problem::new(&fact, Some(action)).critical_if(true))
+    })
+}
+
+fn no_remote_standby(facts: &Facts) -> Option<Problem> {
+    let sites = Sites::of(&facts.view, &facts.config, facts.leader()?).filter(Sites::is_strict)?;
+    let applies = (facts.leader_record())
+        .is_some_and(|leader| leader.is_running() && joined::applies_defaults(leader));
+    let confirms = facts.standbys().any(|(name, record)| {
+        sites.is_remote(name.as_str())
+            && facts.view.sync.lists(name)
+            && super::tree::is_streaming(record)
+    });
+    (applies && !confirms && facts.etcd != EtcdState::Unavailable).then(|| {
+        let fact = format!(
+            "commits wait, because synchronous_cross_site is remote_only in strict mode, and no synchronous standby outside site {} is streaming",
+            sites.home
+        );
+        let action = format!(
+            "Repair a standby there, or allow commits within one site: `gardenctl edit-config {} --set synchronous_cross_site=prefer_remote`",
+            facts.scope
+        );
+        Problem::new(&fact, Some(&action)).critical_if(true)
     })
 }
 

@@ -159,6 +159,15 @@ impl Published {
             && !self.is_single()
     }
 
+    /// Whether this primary acknowledges commits that no other site has, although `synchronous_cross_site` asks for that.
+    pub fn commits_stay_in_site(&self) -> bool {
+        let view = self.view.as_ref().or(self.last_view.as_ref());
+        let sites = view.and_then(|view| {
+            judge::sites::Sites::of(view, &self.settings.cluster, &self.settings.me)
+        });
+        matches!((&self.postgres.sql, sites), (Sql::Sample(sample), Some(sites)) if sites.commits_stay_at_home(sample))
+    }
+
     /// Whether the cluster is known to have no other member.
     pub fn is_single(&self) -> bool {
         let view = self.view.as_ref().or(self.last_view.as_ref());

@@ -20,6 +20,7 @@ pub mod protocol;
 pub mod quorum;
 pub mod remedy;
 pub mod senders;
+pub mod sites;
 pub mod slots;
 pub mod standby_names;
 pub mod status;

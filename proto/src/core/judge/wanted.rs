@@ -3,12 +3,13 @@
 //! Reloads, starts and restarts of a member's PostgreSQL take the setting from a [`WantedConf`], which only this module
 //! can construct.
 
+use super::sites::Sites;
 use super::standby_names::placeholder;
 use super::sync::{SyncStep, SyncWait};
 use super::{quorum, sync};
 use crate::config::{ClusterConfig, SyncMode};
 use crate::core::seen::{AppliedConf, SqlSample};
-use crate::dcs::{ClusterView, SyncRecord};
+use crate::dcs::ClusterView;
 use crate::ids::MemberName;
 use serde::{Deserialize, Serialize};
 
@@ -19,8 +20,8 @@ pub enum Role<'a> {
     Standby,
     /// This member holds the leader lock, and is about to be promoted.
     Promoting(&'a ClusterView, &'a MemberName),
-    /// A server is about to start as a primary, with this `/sync` and the configuration that was written last.
-    Starting(&'a SyncRecord, Option<&'a AppliedConf>),
+    /// A server is about to start as a primary, with the configuration that was written last.
+    Starting(&'a ClusterView, &'a MemberName, Option<&'a AppliedConf>),
     /// A job launches a primary, after this order for a primary, if there was one.
     Launching(Option<&'a WantedConf>),
     /// A running primary takes this step towards agreement with `/sync`.
@@ -31,6 +32,10 @@ pub enum Role<'a> {
 fn names(role: Role<'_>, config: &ClusterConfig) -> Option<String> {
     let managed = config.is_synchronous();
     let strict = managed && config.synchronous_mode_strict;
+    let confined = |view, me, names: String| match Sites::of(view, config, me) {
+        Some(sites) => Some(sites.confine(&names)),
+        None => Some(names),
+    };
     match role {
         // Such a standby is promoted without names, and only the checkpointer could end the wait for a placeholder.
         Role::Standby if config.synchronous_mode == SyncMode::On && !strict => Some(String::new()),
@@ -44,16 +49,17 @@ fn names(role: Role<'_>, config: &ClusterConfig) -> Option<String> {
         },
         Role::Promoting(view, me) => match config.synchronous_mode {
             SyncMode::Off => None,
-            SyncMode::On => Some(sync::pre_promotion(view, me, strict).names),
-            SyncMode::Quorum => Some(quorum::pre_promotion(view, me, strict)),
+            SyncMode::On => confined(view, me, sync::pre_promotion(view, me, strict).names),
+            SyncMode::Quorum => confined(view, me, quorum::pre_promotion(view, me, strict)),
         },
-        Role::Starting(key, _) if !managed && key.standbys.is_empty() => None,
+        Role::Starting(view, ..) if !managed && view.sync.standbys.is_empty() => None,
         // An upgraded directory has no names, and a restarted agent does not know them (guarantees S3, S9).
-        Role::Starting(key, written) => {
-            Some(match written.filter(|conf| !conf.sync_names.is_empty()) {
+        Role::Starting(view, me, written) => {
+            let names = match written.filter(|conf| !conf.sync_names.is_empty()) {
                 Some(conf) => conf.sync_names.clone(),
-                None => sync::names_of_key(key, strict),
-            })
+                None => sync::names_of_key(&view.sync, strict),
+            };
+            confined(view, me, names)
         }
         Role::Primary(SyncStep::SetNames(names), _) => Some(names.clone()),
         Role::Primary(step, sample) => (managed || *step == SyncStep::Wait(SyncWait::Checkpoint))

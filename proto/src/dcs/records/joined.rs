@@ -18,6 +18,9 @@ pub struct Joined {
     /// Its settings that the defaults respect.
     #[serde(skip_serializing_if = "Choices::is_empty", deserialize_with = "known")]
     pub choices: Choices,
+    /// Its site, if it has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
 }
 
 /// The members, by name.

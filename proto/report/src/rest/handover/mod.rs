@@ -3,6 +3,7 @@
 
 use super::requests::{Reply, Scheduled, schedule};
 use proto::config::{ClusterConfig, SyncMode};
+use proto::core::judge::sites::Sites;
 use proto::core::judge::{election, failsafe};
 use proto::core::seen::PeerAnswer;
 use proto::dcs::{ClusterView, FailoverRecord, RequestOptions};
@@ -184,7 +185,9 @@ impl HandoverRequest {
         let asked: Vec<&MemberName> = match &self.candidate {
             Some(candidate) => {
                 let bound = classic && self.kind == HandoverKind::Switchover;
-                if bound && !view.sync.lists(candidate) {
+                let sites = leader.and_then(|leader| Sites::of(view, config, leader));
+                let joins = sites.is_some_and(|sites| sites.admits(candidate));
+                if bound && !view.sync.lists(candidate) && !joins {
                     return refuse("candidate name does not match with sync_standby");
                 }
                 if !view.members.contains_key(candidate) {

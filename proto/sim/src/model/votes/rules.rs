@@ -346,6 +346,7 @@ fn take_key(model: &Votes, state: &State, n: u8) -> Option<Step> {
         ..SqlSample::default()
     };
     let input = SyncInput {
+        successor: None,
         barred: &Default::default(),
         peers: &Default::default(),
         now: MonoTime(1),

@@ -4,14 +4,14 @@
 //! The worst cases: a member that was replaced under another name counts until `gardenctl forget`; and if the key is
 //! lost, strict mode is implied again only when three members have streamed.
 
-use crate::config::{Choice, ClusterConfig, Tags};
+use crate::config::{Choice, ClusterConfig, CrossSite, Tags};
 use crate::dcs::{
     ClusterView, Compare, Joined, JoinedMembers, JoinedRecord, Key, MemberRecord, Op, Txn,
 };
 use crate::ids::MemberName;
 
 /// Whether the member's agent applies the defaults.
-pub(super) fn applies_defaults(member: &MemberRecord) -> bool {
+pub fn applies_defaults(member: &MemberRecord) -> bool {
     member.capabilities.is_some_and(|can| can.defaults)
 }
 
@@ -21,7 +21,7 @@ pub(super) fn stored(view: &ClusterView) -> impl Iterator<Item = (&MemberName, &
 }
 
 /// The stored members, brought up to date with the member keys.
-pub(super) fn current(view: &ClusterView) -> JoinedMembers {
+pub(crate) fn current(view: &ClusterView) -> JoinedMembers {
     let mut members = view.joined.clone().unwrap_or_default().members;
     // A key that cannot be read has no address, and says nothing.
     for (name, entry) in view
@@ -36,6 +36,7 @@ pub(super) fn current(view: &ClusterView) -> JoinedMembers {
             && (streams || view.leader_name() == Some(name))
             && !view.sync.standbys.is_empty();
         joined.defaults = applies_defaults(record);
+        joined.site.clone_from(&record.site);
         joined.choices = match joined.defaults {
             // Not its tags, which also show `nosync` while it shuts down.
             true => record.choices.clone(),
@@ -46,10 +47,11 @@ pub(super) fn current(view: &ClusterView) -> JoinedMembers {
 }
 
 /// The transaction with which the leader `me` updates `/joined`; `None` if the key is up to date. The key is created
-/// only when a default needs it.
+/// only when a default or `synchronous_cross_site` needs it.
 pub fn update(view: &ClusterView, config: &ClusterConfig, me: &MemberName) -> Option<Txn> {
     let is_needed = (config.unset.mode && config.standby_cluster.is_none())
-        || (config.unset.strict && config.is_synchronous());
+        || (config.unset.strict && config.is_synchronous())
+        || config.synchronous_cross_site != CrossSite::Any;
     if !is_needed && view.joined.is_none() {
         return None;
     }

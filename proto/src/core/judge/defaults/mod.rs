@@ -10,7 +10,7 @@ pub mod joined;
 
 use super::offline;
 use crate::config::{
-    Choice, Choices, ClusterConfig, MODE_KEY, Settings, SyncMode, Tags, is_missing,
+    Choice, Choices, ClusterConfig, CrossSite, MODE_KEY, Settings, SyncMode, Tags, is_missing,
 };
 use crate::core::seen::{Observation, Sql};
 use crate::dcs::{ClusterView, Joined, JoinedMembers, JoinedRecord};
@@ -241,11 +241,17 @@ pub fn own_choices(o: &Observation, s: &Settings) -> Choices {
 ///
 /// Only a new cluster gets `use_pg_rewind`, because a rewind discards data. What `pg_rewind` needs exists anyway:
 /// `wal_log_hints` is on by default, and the bootstrap creates the rewind user.
+///
+/// Only a new cluster gets `prefer_remote`, because it slows commits. The other members may not have started yet, so our
+/// own `site` decides; within one site the value changes nothing.
 pub fn first_document(s: &Settings) -> Map<String, Value> {
     let mut document = s.dynamic.clone();
     let declines = s.own.commits.iter().any(|choice| choice.is_cluster_wide());
     if s.cluster.unset.mode && s.cluster.unset.declined.is_none() && !declines {
         document.insert(MODE_KEY.into(), MODE.into());
+    }
+    if s.site.is_some() && is_missing(&document, CrossSite::KEY) {
+        document.insert(CrossSite::KEY.into(), "prefer_remote".into());
     }
     if !s.own.no_rewind {
         if is_missing(&document, "postgresql") {

@@ -278,9 +278,11 @@ impl QuorumState {
 
 /// The next step in mode `quorum`, in the same manner as [`super::sync::step_on`].
 pub fn step_quorum(input: &SyncInput<'_>, memory: &mut SyncMemory) -> SyncStep {
-    if let Some(step) = memory.unclear(input) {
-        return step;
-    }
+    let unclear = memory.unclear(input);
+    unclear.unwrap_or_else(|| input.confined(next_step(input, memory)))
+}
+
+fn next_step(input: &SyncInput<'_>, memory: &mut SyncMemory) -> SyncStep {
     let SyncInput {
         me, view, config, ..
     } = *input;
@@ -294,26 +296,30 @@ pub fn step_quorum(input: &SyncInput<'_>, memory: &mut SyncMemory) -> SyncStep {
     if let Some(step) = memory.drop_barred(input, &in_force) {
         return step;
     }
+    let able = memory.able(input);
+    let mut active = Names::new();
+    for candidate in &able {
+        if !candidate.nofailover || size(&active) < config.synchronous_node_count.max(1) {
+            active.insert(candidate.name.clone());
+        }
+    }
+    let for_sites = memory.wait_for_remote(input, &able);
+    if let Some(step) = for_sites.or_else(|| input.join_first(&active, &in_force)) {
+        return step;
+    }
     if in_force.blocked && !view.sync.standbys.is_empty() {
         // The placeholder standby name has blocked all commits, so `/sync` is still correct.
         let voters = key_names(view);
         let count = size(&voters).saturating_sub(view.sync.quorum).max(1);
         return SyncStep::SetNames(render(&voters, count, Form::Any));
     }
-    let able = memory.able(input);
     if able.is_empty()
         && let Some(step) =
             keep_strictly(input, &in_force).or_else(|| memory.wait_for_return(input))
     {
         return step;
     }
-    let wanted = config.synchronous_node_count.max(1);
-    let mut active = Names::new();
-    for candidate in &able {
-        if !candidate.nofailover || size(&active) < wanted {
-            active.insert(candidate.name.clone());
-        }
-    }
+    let wanted = input.wanted_of(&active, &in_force);
     let counted = able
         .iter()
         .filter(|c| active.contains(&c.name) && in_force.names.contains(&c.name));

@@ -9,6 +9,7 @@
 //! [`step_on`] reads both and returns one safe next step. It keeps no plan, so after a crash, a failed write or a
 //! change of candidates, the next call continues from the state that it finds.
 
+mod across_sites;
 mod barred;
 mod candidates;
 mod memory;
@@ -120,6 +121,8 @@ pub struct SyncInput<'a> {
     pub config: &'a ClusterConfig,
     /// The members whose names a [foreign sender](super::senders) uses.
     pub barred: &'a BTreeSet<String>,
+    /// The candidate of a switchover that has begun.
+    pub successor: Option<&'a MemberName>,
 }
 
 /// The next step towards agreement of `/sync` and PostgreSQL.
@@ -197,9 +200,11 @@ pub(crate) fn size(names: &Names) -> u32 {
 
 /// The next step in mode `on`.
 pub fn step_on(input: &SyncInput<'_>, memory: &mut SyncMemory) -> SyncStep {
-    if let Some(step) = memory.unclear(input) {
-        return step;
-    }
+    let unclear = memory.unclear(input);
+    unclear.unwrap_or_else(|| input.confined(next_step(input, memory)))
+}
+
+fn next_step(input: &SyncInput<'_>, memory: &mut SyncMemory) -> SyncStep {
     let SyncInput {
         me, view, config, ..
     } = *input;
@@ -213,7 +218,14 @@ pub fn step_on(input: &SyncInput<'_>, memory: &mut SyncMemory) -> SyncStep {
     let key = key_names(view);
     let able = memory.able(input);
     let wanted = usize::try_from(config.synchronous_node_count).unwrap_or(usize::MAX);
-    let picked: Names = able.iter().take(wanted).map(|c| c.name.clone()).collect();
+    if let Some(step) = memory.wait_for_remote(input, &able) {
+        return step;
+    }
+    let guest = able
+        .iter()
+        .filter(|c| wanted > 0 && input.is_guest(&c.name));
+    let picked = able.iter().take(wanted).chain(guest);
+    let picked: Names = picked.map(|c| c.name.clone()).collect();
     if picked.is_empty()
         && let Some(step) =
             keep_strictly(input, &in_force).or_else(|| memory.wait_for_return(input))

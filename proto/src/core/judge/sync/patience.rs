@@ -25,17 +25,20 @@ impl SyncMemory {
         }
         let ttl = input.config.timing.ttl();
         able.retain(|c| self.stalled(&c.name) < ttl);
-        self.note_standbys(input.now, !able.is_empty());
         let patience = input.config.native.patience.duration();
         let stalled = |c: &Candidate| self.stalled(&c.name);
         // A `nofailover` standby must not replace a synchronous standby that can be promoted.
+        let only = input.sites().filter(|sites| sites.is_remote_only());
         let keep_up = able
             .iter()
-            .filter(|c| stalled(c) < patience / 2 && !c.nofailover);
+            .filter(|c| stalled(c) < patience / 2 && !c.nofailover)
+            .filter(|c| only.is_none_or(|sites| sites.is_remote(&c.name)));
         let wanted = usize::try_from(input.config.synchronous_node_count).unwrap_or(usize::MAX);
         if keep_up.count() >= wanted.max(1) {
             able.retain(|c| stalled(c) < patience);
         }
+        let able = self.by_site(input, able);
+        self.note_standbys(input.now, !able.is_empty());
         able
     }
 

@@ -21,6 +21,7 @@ pub(crate) struct World {
     pub(crate) in_flight: BTreeSet<Task>,
     pub(crate) config: ClusterConfig,
     pub(crate) memory: SyncMemory,
+    pub(crate) successor: Option<MemberName>,
     /// The rules of the mode that is configured.
     rules: Rules,
 }
@@ -42,6 +43,7 @@ pub(crate) fn world(config: Value, standbys: &[&str]) -> World {
         in_flight: BTreeSet::new(),
         config: ClusterConfig::parse(&config),
         memory: SyncMemory::default(),
+        successor: None,
         rules: step_on,
     };
     for name in ["p"].iter().chain(standbys) {
@@ -157,6 +159,7 @@ impl World {
         let step = (self.rules)(
             &SyncInput {
                 barred: &Default::default(),
+                successor: self.successor.as_ref(),
                 peers: &Default::default(),
                 now: self.now,
                 me: &me,

@@ -16,6 +16,7 @@ mod checkpoint;
 mod choice;
 mod kill;
 mod logical_slots;
+mod neighbour;
 mod stream;
 
 pub use checkpoint::is_running as runs_checkpoint;
@@ -99,9 +100,9 @@ pub fn decide(cx: &mut Context) -> Option<Reason> {
     }
 }
 
-/// Whether a request waits for a standby that lags or is not connected yet.
+/// Whether a request waits for a standby that lags, or is not connected or synchronous yet.
 pub fn awaits_catch_up(cx: &Context) -> bool {
-    catch_up::is_awaited(cx) || stream::is_awaited(cx)
+    catch_up::is_awaited(cx) || stream::is_awaited(cx) || neighbour::awaited(cx).is_some()
 }
 
 /// Forgets the handover, because the lock is released for another cause.
@@ -244,6 +245,11 @@ fn choose_and_stop(cx: &mut Context, record: &FailoverRecord) -> Option<Reason> 
         return Some(reason);
     }
     cx.probe(Duration::from_millis(50));
+    if let Some(candidate) = neighbour::awaited(cx) {
+        let what = format!("waiting until {candidate} is a synchronous standby");
+        cx.wake_in(Duration::from_millis(50));
+        return Some(Reason::HandoverPreparing { what });
+    }
     let since = cx.memory.handover.as_ref().map_or(now, |h| h.since);
     let others = peers::present(cx);
     if others.is_empty() {

@@ -29,7 +29,10 @@ pub fn replicate_synchronously(cx: &mut Context, sample: &SqlSample) {
     }
     let round = peers::received(cx, cx.seen.now - cx.settings.cluster.timing.ttl());
     let barred = senders::barred(&cx.memory.senders).into_keys();
+    let switchover = cx.memory.handover.as_ref().filter(|it| it.switchover);
+    let successor = switchover.and_then(|it| it.candidate.clone());
     let input = sync::SyncInput {
+        successor: successor.as_ref(),
         barred: &barred.map(|name| name.to_string()).collect(),
         now: cx.seen.now,
         me: &cx.settings.me,

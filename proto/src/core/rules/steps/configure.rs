@@ -63,7 +63,7 @@ pub fn before_start(cx: &mut Context) -> bool {
     ready
         || cx
             .view()
-            .is_none_or(|view| as_role(cx, Role::Starting(&view.sync, conf)))
+            .is_none_or(|view| as_role(cx, Role::Starting(view, &cx.settings.me, conf)))
 }
 
 /// Whether no earlier write of our `/sync` can still arrive, or be missing from the view (guarantee S3). If one can, the

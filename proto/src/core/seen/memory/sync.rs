@@ -46,6 +46,9 @@ struct Progress {
     behind_at: Option<MonoTime>,
     /// For how long the standby has acknowledged nothing although WAL was waiting.
     stalled: Duration,
+    /// The time of the last sample in which it streamed.
+    #[serde(default)]
+    seen_at: MonoTime,
 }
 
 impl SyncMemory {
@@ -108,6 +111,7 @@ impl SyncMemory {
             lsn,
             behind_at: behind.then_some(now),
             stalled,
+            seen_at: now,
         };
         match self.served.get_mut(standby) {
             Some(known) => *known = progress,
@@ -120,6 +124,12 @@ impl SyncMemory {
         self.served
             .get(standby)
             .map_or(Duration::ZERO, |p| p.stalled)
+    }
+
+    /// For how long a standby that no longer streams has acknowledged nothing; `None` if it has never streamed from us.
+    pub(crate) fn silent(&self, now: MonoTime, standby: &str) -> Option<Duration> {
+        let progress = self.served.get(standby)?;
+        Some(progress.stalled + now.since(progress.seen_at))
     }
 
     /// Notes whether any standby can be synchronous.
