@@ -210,6 +210,7 @@ tests:
   - {series: 'patroni_dcs_last_seen{scope="demo",name="a"}', values: 0+15x80}
   - {series: 'garden_agent_synchronous_mode{scope="demo",name="a"}', values: 1x40 0x39}
   - {series: 'garden_agent_commits_without_standby{scope="demo",name="a"}', values: 0x4 1x35 0x39}
+  - {series: 'garden_agent_commits_without_other_site{scope="demo",name="a"}', values: 0x4 1x35 0x39}
   - {series: 'patroni_primary{scope="demo",name="b"}', values: 0x80}
   - {series: 'patroni_standby_leader{scope="demo",name="b"}', values: 0x80}
   - {series: 'patroni_postgres_running{scope="demo",name="b"}', values: 1x80}
@@ -225,6 +226,7 @@ tests:
     exp_samples:
     - {labels: '{alertname="NoSynchronousStandby"}', value: 1}
     - {labels: '{alertname="CommitsWithoutStandby",name="a"}', value: 1}
+    - {labels: '{alertname="CommitsStayInOneSite",name="a"}', value: 1}
     - {labels: '{alertname="ReplicaNotStreaming",name="b"}', value: 1}
   - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
     eval_time: 11m

@@ -118,6 +118,13 @@ groups:
     annotations:
       summary: "{{ $labels.name }} acknowledges commits without a synchronous standby"
       runbook: docs/how-to/alerts.md#commitswithoutstandby
+  - alert: CommitsStayInOneSite
+    expr: garden_agent_commits_without_other_site == 1
+    for: 1m
+    labels: {severity: warning}
+    annotations:
+      summary: "The commits of {{ $labels.name }} do not reach another site"
+      runbook: docs/how-to/alerts.md#commitsstayinonesite
   - alert: PostgresStalled
     expr: garden_agent_postgres_stalled == 1
     for: 5s

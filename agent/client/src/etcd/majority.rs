@@ -1,4 +1,4 @@
-//! Whether etcd would survive the loss of a machine.
+//! Whether etcd would survive the loss of some machines.
 
 use super::{EtcdClient, NoStatus, survey};
 use etcd_client::Client;
@@ -22,12 +22,15 @@ async fn addresses(host: &str) -> BTreeSet<IpAddr> {
 }
 
 impl EtcdClient {
-    /// Whether the responding servers on other machines than `host` are no majority. `None` if that is unknown, as when
+    /// Whether the responding servers on other machines than `hosts` are no majority. `None` if that is unknown, as when
     /// only a proxy can reach them. Machines are recognized by their addresses.
-    pub async fn depends_on(&self, host: &str) -> Option<bool> {
+    pub async fn depends_on(&self, hosts: &[String]) -> Option<bool> {
         let list = |mut client: Client| async move { client.member_list().await };
         let (list, _) = self.endpoints.repeat(LIMIT, LIMIT / 2, list).await.ok()?;
-        let (machine, mut servers) = (addresses(host).await, JoinSet::new());
+        let (mut machine, mut servers) = (BTreeSet::new(), JoinSet::new());
+        for host in hosts {
+            machine.extend(addresses(host).await);
+        }
         for member in list.members().iter().filter(|member| !member.is_learner()) {
             let (endpoints, urls, machine) = (
                 self.endpoints.clone(),

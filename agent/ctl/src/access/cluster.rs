@@ -129,7 +129,7 @@ impl Cluster {
             .leader_host()
             .filter(|_| self.etcd_away.is_none())
         {
-            self.etcd_needs_leader = self.etcd.depends_on(&host).await == Some(true);
+            self.etcd_needs_leader = self.etcd.depends_on(&[host]).await == Some(true);
         }
     }
 

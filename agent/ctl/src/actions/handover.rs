@@ -22,6 +22,9 @@ use proto::dcs::{FailoverRecord, Key, MemberRecord, Op, RequestOptions, Txn};
 use proto::ids::MemberName;
 use serde_json::{Map, Value, json};
 
+/// The agent responds with 200 and these words if another member than the candidate has taken over.
+const INSTEAD: &str = "\" instead of \"";
+
 /// Whether the request is a switchover or a failover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
@@ -58,23 +61,19 @@ struct OperatorRequest {
 
 /// `switchover`.
 pub async fn switchover(session: &Session, args: Switchover) -> CtlResult<()> {
+    if args.preferred {
+        return super::preferred::switchover(session, &args).await;
+    }
     let scope = session.scope_or(args.cluster_name.as_deref())?;
     let mut cluster = members::read_and_show(session, scope, args.group).await?;
     let force = args.force.force;
-    let leader = switchover_leader(&cluster, args.leader, force)?;
+    let leader = switchover_leader(&cluster, args.leader.clone(), force)?;
     let named = match &args.site {
         Some(site) => Some(best_of_site(&cluster, site)?),
-        None => args.candidate,
+        None => args.candidate.clone(),
     };
     let candidate = candidate(&cluster, Kind::Switchover, named, force)?;
-    if !args.now {
-        refuse_last_stop(session, &cluster).await?;
-        session.add_profiles(&mut cluster).await;
-    }
-    if !args.drop_logical_slots {
-        refuse_lost_slots(&cluster)?;
-    }
-    print_differences(&cluster, candidate.as_deref());
+    examine(session, &mut cluster, candidate.as_deref(), &args).await?;
     let when = match (args.scheduled, force) {
         (Some(when), _) => when,
         (None, true) => String::from("now"),
@@ -101,6 +100,57 @@ pub async fn switchover(session: &Session, args: Switchover) -> CtlResult<()> {
         drop_logical_slots: args.drop_logical_slots,
     };
     go(session, &cluster, request, force).await
+}
+
+/// Requests the switchover of `--preferred`, and returns the response, or the refusal with advice. Nobody is waiting for
+/// this switchover, so it is not written to etcd if the leader's agent does not respond.
+pub(super) async fn to_preferred(
+    session: &Session,
+    cluster: &mut Cluster,
+    candidate: &MemberName,
+    args: &Switchover,
+) -> CtlResult<Result<String, (String, String)>> {
+    examine(session, cluster, Some(candidate.as_str()), args).await?;
+    let request = OperatorRequest {
+        kind: Kind::Switchover,
+        leader: cluster.leader().map(ToString::to_string),
+        candidate: Some(candidate.to_string()),
+        scheduled: None,
+        old_primary_is_down: false,
+        now: args.now,
+        drop_logical_slots: args.drop_logical_slots,
+    };
+    if !args.force.force {
+        console::note(&format!("the candidate is {candidate}"));
+        confirm_request(cluster, &request)?;
+    }
+    let answer = ask(session, cluster, &request).await?;
+    let (code, body) = (answer.status.as_u16(), answer.text());
+    Ok(match code == 200 && !body.contains(INSTEAD) {
+        true => Ok(body),
+        false => Err((
+            format!("Switchover failed, details: {code}, {body}"),
+            advice(cluster, &request, &body),
+        )),
+    })
+}
+
+/// Refuses a switchover that would do harm, and prints what it would change.
+async fn examine(
+    session: &Session,
+    cluster: &mut Cluster,
+    candidate: Option<&str>,
+    args: &Switchover,
+) -> CtlResult<()> {
+    if !args.now {
+        refuse_last_stop(session, cluster).await?;
+        session.add_profiles(cluster).await;
+    }
+    if !args.drop_logical_slots {
+        refuse_lost_slots(cluster)?;
+    }
+    print_differences(cluster, candidate);
+    Ok(())
 }
 
 /// Fails if the leader is known not to start again, as a restart and `roll` do.
@@ -361,8 +411,7 @@ async fn go(
     match code {
         200 | 202 => {
             say!("{} {body}", console::timestamp());
-            // The agent responds with 200 even if another member than the candidate has taken over.
-            if body.contains("\" instead of \"") {
+            if body.contains(INSTEAD) {
                 outcome::fail();
             }
             crate::access::held::print(cluster).await;

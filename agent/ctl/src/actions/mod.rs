@@ -5,6 +5,7 @@ pub mod handover;
 pub mod member_actions;
 mod old_primary;
 pub mod pause;
+pub mod preferred;
 pub mod reinit_wait;
 pub mod remove;
 pub mod restarts;

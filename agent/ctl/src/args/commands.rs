@@ -201,6 +201,17 @@ pub struct Switchover {
     /// Promote the best standby of this site
     #[arg(long, conflicts_with = "candidate")]
     pub site: Option<String>,
+    /// Promote the member with the highest failover_priority if the cluster is calm, and otherwise succeed without a change
+    #[arg(long, conflicts_with_all = ["candidate", "site", "leader", "scheduled"])]
+    pub preferred: bool,
+    /// With --preferred: for how long that member must have run, and the leader must not have changed
+    #[arg(
+        long,
+        value_name = "SECONDS",
+        default_value_t = 1800,
+        requires = "preferred"
+    )]
+    pub calm_for: u64,
     /// Schedule the switchover for this time, for example 2031-01-05T03:00 or 'sunday 03:00'
     #[arg(long, value_name = "TIMESTAMP")]
     pub scheduled: Option<String>,

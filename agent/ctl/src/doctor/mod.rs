@@ -25,6 +25,7 @@ mod records;
 mod recovery;
 mod refused_settings;
 mod replication;
+mod sites;
 mod store;
 mod successors;
 mod versions;

@@ -25,6 +25,8 @@ pub struct Store {
     pub election: Option<Duration>,
     /// Whether the configured addresses are one etcd cluster.
     pub addresses: EtcdAddresses,
+    /// The members' sites whose loss would leave etcd without a majority.
+    pub needs_sites: Vec<String>,
 }
 
 impl Store {
@@ -44,6 +46,7 @@ impl Store {
         let (servers, addresses) = tokio::join!(etcd.survey(LIMIT), etcd.compare_addresses());
         Self {
             addresses,
+            needs_sites: super::sites::needed_by_etcd(cluster).await,
             // A follower waits for up to twice the election timeout.
             election: lease.map(|lease| lease * 4 / 3),
             servers: servers.unwrap_or_default(),

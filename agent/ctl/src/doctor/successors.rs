@@ -33,6 +33,16 @@ pub fn differences(patient: &Patient<'_>, notes: &mut Notes) {
     );
 }
 
+/// Notes that a member with a higher `failover_priority` does not lead. That is no fault.
+pub fn preferred(patient: &Patient<'_>, notes: &mut Notes) {
+    if let Some((name, _)) = crate::actions::preferred::members(patient.cluster).first() {
+        let text = format!(
+            "{name} has a higher failover_priority than the leader. `gardenctl switchover --preferred` hands over to it"
+        );
+        notes.pass("preferred leader", patient.keys(), text);
+    }
+}
+
 /// Reports missing libraries and changed collations.
 pub fn databases(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "databases";

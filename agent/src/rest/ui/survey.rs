@@ -115,5 +115,7 @@ async fn needed_host(
     };
     let etcd = etcd.get_or_init(open).await.as_ref()?;
     etcd.use_login(&config.etcd);
-    etcd.depends_on(&host).await?.then_some(host)
+    etcd.depends_on(std::slice::from_ref(&host))
+        .await?
+        .then_some(host)
 }

@@ -377,7 +377,7 @@ async fn etcd_depends_on_the_machine_that_has_its_majority() {
     let etcd = EtcdClient::open(&cluster.config(), keyspace()).expect("fine");
     for (host, depends) in [("localhost", true), ("127.0.0.2", false)] {
         let begin = Instant::now();
-        while etcd.depends_on(host).await != Some(depends) {
+        while etcd.depends_on(&[host.to_string()]).await != Some(depends) {
             assert!(begin.elapsed() < PATIENCE, "{host}");
         }
     }

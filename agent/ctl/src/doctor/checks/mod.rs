@@ -3,7 +3,7 @@
 use super::notes::Notes;
 use super::{
     Finding, Patient, certificates, exposure, logins, machines, members, moving, preflight,
-    records, replication, store, successors,
+    records, replication, sites, store, successors,
 };
 
 /// A check examines the collected facts and adds findings.
@@ -30,6 +30,8 @@ const CHECKS: &[Check] = &[
     members::schedules,
     replication::streams,
     replication::synchronous,
+    sites::loss,
+    successors::preferred,
     successors::differences,
     successors::databases,
     successors::lost,

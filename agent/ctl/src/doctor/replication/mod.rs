@@ -157,47 +157,11 @@ pub fn synchronous(patient: &Patient<'_>, notes: &mut Notes) {
             );
         }
     }
-    across_sites(patient, notes, CHECK);
     notes.else_pass(
         CHECK,
         patient.statuses().evidence,
         format!("commits wait for {}", sync.standbys.join(", ")),
     );
-}
-
-/// Warns if the loss of the leader's site can lose commits, although there are members elsewhere.
-fn across_sites(patient: &Patient<'_>, notes: &mut Notes, check: &'static str) {
-    let (cluster, sync) = (patient.cluster, &patient.cluster.view.sync);
-    let document = cluster.view.config.document();
-    if document
-        .and_then(|document| document.get("synchronous_cross_site"))
-        .is_some_and(garden_config::value::truthy)
-    {
-        notes.fail(check, "synchronous_cross_site has no effect. Remove it, and give the standbys in the leader's site the tag nosync");
-    }
-    let Some(site) = cluster
-        .leader_member()
-        .and_then(|(_, record)| record.site.as_ref())
-    else {
-        return;
-    };
-    let near = cluster
-        .standbys()
-        .filter(|(name, record)| record.site.as_ref() == Some(site) && sync.lists(name))
-        .count();
-    let needed = sync
-        .standbys
-        .len()
-        .saturating_sub(sync.quorum as usize)
-        .max(1);
-    if near >= needed
-        && cluster
-            .standbys()
-            .any(|(_, record)| record.site.as_ref().is_some_and(|other| other != site))
-    {
-        notes.warn(check, format!("site {site} alone can acknowledge a commit, so its loss can lose commits. Raise synchronous_node_count, or \
-                 give its standbys the tag nosync"));
-    }
 }
 
 /// Reports a timeline in the WAL archive that no leader has created. Standbys avoid that timeline
