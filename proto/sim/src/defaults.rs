@@ -25,6 +25,9 @@ impl World {
         if let Some(cluster) = changed.filter(|_| is_present_version) {
             agent.s.cluster = cluster;
         }
+        if !is_present_version {
+            agent.s.cluster.synchronous_cross_site = proto::config::CrossSite::Any;
+        }
         let leader = agent
             .o
             .dcs

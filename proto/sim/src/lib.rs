@@ -45,6 +45,7 @@ pub mod regressions;
 pub mod remote;
 pub mod run;
 pub mod shell;
+pub mod sites;
 pub mod trace;
 pub mod wire;
 pub mod workload;

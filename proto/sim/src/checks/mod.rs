@@ -415,6 +415,7 @@ impl World {
         }
         self.commits[commit].strict = true;
         self.checks.strict_acks += 1;
+        self.check_other_site(n, commit);
         let place = (self.commits[commit].branch, self.commits[commit].lsn);
         if self.checks.hand_made.contains(&place.0) && self.announced(n) {
             self.checks.hand_made.remove(&place.0);

@@ -173,7 +173,10 @@ impl World {
         let streams = |n: &&usize| self.nodes[**n].pg.conn.is_some() || self.may_repair_itself();
         let standbys = fit.iter().filter(streams).count();
         let enough = !strict || standbys > self.config.synchronous_node_count as usize;
-        connected && enough && fit.iter().any(|n| self.may_lead(*n, &fit))
+        connected
+            && enough
+            && self.has_enough_sites(&fit)
+            && fit.iter().any(|n| self.may_lead(*n, &fit))
     }
 
     /// A leader that reaches etcd is not replaced, whatever keeps it from committing, unless it is still a standby.

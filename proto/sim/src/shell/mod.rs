@@ -184,6 +184,7 @@ impl World {
         Settings {
             me: self.names[n].clone(),
             tags: self.nodes[n].tags.clone(),
+            site: self.site_of(n),
             ..settings(&machine, &self.doc, self.use_rewind, self.wipe)
         }
     }
