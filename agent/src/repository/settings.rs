@@ -35,9 +35,14 @@ pub fn is_gate(command: &str) -> bool {
 /// Those in PostgreSQL's own files are respected when the configuration is written.
 pub fn supply(config: &mut AgentConfig) {
     let (backup, pg) = (&mut config.backup, &mut config.postgresql);
-    if backup.repository.is_none() || !Syntax::Stanza.accepts(&backup.stanza) {
+    // After a mistake in the section, the gate uses pgBackRest's last good file, or fails, so that PostgreSQL keeps its WAL.
+    if !backup.is_wanted {
         return;
     }
+    let stanza = match Syntax::Stanza.accepts(&backup.stanza) {
+        true => backup.stanza.as_str(),
+        false => "unknown",
+    };
     let is_set = |name: &str| {
         let by_role = pg.parameters_by_role.values().flatten();
         let mut all = pg.parameters.iter().chain(by_role).chain(&pg.recovery_conf);
@@ -54,7 +59,7 @@ pub fn supply(config: &mut AgentConfig) {
             "exec {}{GATE}{} --stanza={}{} {} \"%p\"",
             word(&garden_guardian::this_program().to_string_lossy()),
             word(&config.scope),
-            backup.stanza,
+            stanza,
             limit.unwrap_or_default(),
             file(&home, conf::FILE),
         );
@@ -62,7 +67,7 @@ pub fn supply(config: &mut AgentConfig) {
         let get = format!(
             "command -v pgbackrest >/dev/null || exit 2; test ! -e {} && exec {}",
             file(&home, notes::READER),
-            archive_get(&home, &backup.stanza)
+            archive_get(&home, stanza)
         );
         wanted.extend([("archive_command", push), ("restore_command", get)]);
     }
@@ -83,10 +88,15 @@ mod tests {
     use serde_json::json;
 
     fn supplied(postgresql: Value) -> AgentConfig {
+        let garden = json!({"backup": {"repository": "/backups", "stanza": "main"}});
+        supplied_with(&garden, postgresql)
+    }
+
+    fn supplied_with(garden: &Value, postgresql: Value) -> AgentConfig {
         let file = json!({
             "scope": "it's", "name": "a", "restapi": {"listen": "a:1"}, "etcd3": {"host": "a:2"},
             "postgresql": {"listen": "a:3", "data_dir": "/5%p $x", "authentication": {"replication": {"username": "r"}}},
-            "garden": {"backup": {"repository": "/backups", "stanza": "main"}},
+            "garden": garden,
         });
         let environment = [(String::from("PATRONI_CONFIGURATION"), file.to_string())];
         let local = Loader::new(None, environment.into()).and_then(|loader| loader.load());
@@ -124,6 +134,27 @@ mod tests {
             ),
         ] {
             assert_eq!(supplied(own.clone()).backup.supplied, expected, "{own}");
+        }
+    }
+
+    #[test]
+    fn a_mistake_neither_ends_archiving_nor_begins_it() {
+        for (garden, archives) in [
+            (json!({"backup": {"repository": "backups"}}), true),
+            (json!({"backup": {"repositry": "/backups"}}), true),
+            (
+                json!({"backup": {"repository": "/b", "stanza": "a b"}}),
+                true,
+            ),
+            (json!({"backup": "repository:/backups"}), true),
+            (json!({"bakup": {"repository": "/backups"}}), true),
+            (json!({"backup": {"chek": false}}), false),
+            (json!({"backup": {"repository": false}}), false),
+            (json!({"backup": false}), false),
+        ] {
+            let backup = supplied_with(&garden, json!({})).backup;
+            assert!(backup.problem.is_some(), "{garden}");
+            assert_eq!(backup.supplied.len(), 4 * usize::from(archives), "{garden}");
         }
     }
 

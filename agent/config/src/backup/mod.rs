@@ -16,6 +16,8 @@ use std::path::PathBuf;
 pub struct Backup {
     /// `None`: the agents make no backups.
     pub repository: Option<Location>,
+    /// The operator has named a repository, even if a mistake has kept it from being read. WAL is then kept for it.
+    pub is_wanted: bool,
     /// The name of the cluster in the repository.
     pub stanza: String,
     /// When full backups are made.
@@ -46,6 +48,7 @@ impl Default for Backup {
     fn default() -> Self {
         Self {
             repository: None,
+            is_wanted: false,
             stanza: String::new(),
             full: Schedule::FULL,
             incremental: Schedule::INCREMENTAL,

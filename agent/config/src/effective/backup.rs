@@ -4,7 +4,7 @@ use super::read::Section;
 use crate::backup::{Backup, Location, S3, SecretSource, Syntax};
 use crate::env::GardenVariables;
 use crate::secret::Secret;
-use crate::value::{parse_bool, python_text};
+use crate::value::{parse_bool, python_text, truthy};
 use crate::{dynamic, keys, known, yaml};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
@@ -22,6 +22,8 @@ const RESERVED: &[&str] = &[
 struct Given {
     values: BTreeMap<&'static str, Value>,
     problems: Vec<String>,
+    /// One of the mistakes hides a repository.
+    hides_repository: bool,
 }
 
 pub(super) fn build(
@@ -35,6 +37,7 @@ pub(super) fn build(
     let path = |text: String| top.origins.resolve(&text);
     let mut backup = Backup {
         repository: given.parsed("repository"),
+        is_wanted: given.hides_repository || given.values.contains_key("repository"),
         stanza: given.text("stanza").unwrap_or_else(|| scope.to_owned()),
         full: given.parsed("full").unwrap_or(usual.full),
         incremental: given.parsed("incremental").unwrap_or(usual.incremental),
@@ -89,8 +92,17 @@ fn incomplete(backup: &Backup) -> Option<String> {
 }
 
 impl Given {
-    fn read(top: &Section<'_>, shared: &Map<String, Value>, variables: &GardenVariables) -> Self {
-        let mut given = Self::default();
+    /// Notes the misspelt keys and malformed sections of the member's file.
+    fn check_names(&mut self, top: &Section<'_>) {
+        let garden = top.map.get("garden").and_then(Value::as_object);
+        for (name, value) in garden.into_iter().flatten() {
+            if name != "backup" && known::nearest(name, &["backup"]).is_some() {
+                let origin = top.origins.of("garden");
+                let problem = format!("{origin}: unknown key garden.{name}; did you mean backup?");
+                self.problems.push(problem);
+                self.hides_repository |= value.get("repository").is_some();
+            }
+        }
         for section in ["garden.backup", "garden.backup.s3"] {
             let known = keys::of(section);
             let origin = top.origins.of(section);
@@ -99,18 +111,26 @@ impl Given {
                 Some(Value::Object(map)) => {
                     for name in map.keys().filter(|name| !known.contains(&name.as_str())) {
                         let hint = known::nearest(name, &known);
+                        self.hides_repository |=
+                            name.starts_with("repo") || hint == Some("repository");
                         let hint = hint.map(|meant| format!("; did you mean {meant}?"));
                         let hint = hint.unwrap_or_default();
                         let problem = format!("{origin}: unknown key {section}.{name}{hint}");
-                        given.problems.push(problem);
+                        self.problems.push(problem);
                     }
                 }
-                Some(_) => {
+                Some(value) => {
                     let problem = format!("{origin}: {section}: expected a mapping");
-                    given.problems.push(problem);
+                    self.problems.push(problem);
+                    self.hides_repository |= truthy(value);
                 }
             }
         }
+    }
+
+    fn read(top: &Section<'_>, shared: &Map<String, Value>, variables: &GardenVariables) -> Self {
+        let mut given = Self::default();
+        given.check_names(top);
         for key in keys::BACKUP
             .iter()
             .chain(keys::BACKUP_LOCAL)
@@ -141,7 +161,10 @@ impl Given {
                 Some((_, value)) if key.form.takes(&value) => {
                     given.values.insert(key.path, value);
                 }
-                Some((origin, _)) => {
+                Some((origin, value)) => {
+                    let is_shared = dynamic::at(shared, &path).is_some_and(truthy);
+                    given.hides_repository |=
+                        key.path == "repository" && (truthy(&value) || is_shared);
                     let problem = format!("{origin}: {dotted}: expected {}", key.form.expected());
                     given.problems.push(problem);
                 }

@@ -50,6 +50,20 @@ fn secrets_and_bad_values_do_not_reach_etcd() {
 }
 
 #[test]
+fn a_typo_in_the_members_file_costs_no_wal() {
+    cluster_test("repository_typo", async {
+        let cluster = backed_up(builder(1)?).await?;
+        let leader = whole(&cluster).await?;
+        leader.stop_agent()?;
+        leader.edit(&json!({"garden": {"backup": {"repository": "mnt/backups"}}}))?;
+        leader.start()?;
+        whole(&cluster).await?;
+        names(leader, "an absolute path").await?;
+        archives(leader, &repository(&cluster)).await
+    });
+}
+
+#[test]
 fn a_directory_that_is_not_shared_does_not_split_the_archive() {
     cluster_test("repository_unshared", async {
         let cluster = builder(2)?.prepare()?;
