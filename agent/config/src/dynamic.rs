@@ -41,6 +41,13 @@ pub struct Unknown {
     pub meant: Option<String>,
 }
 
+impl Unknown {
+    /// Whether it belongs to `garden.backup`, where it may be a misspelt secret.
+    pub(crate) fn is_of_backup(&self) -> bool {
+        self.key.starts_with("garden.backup.") || self.meant.as_deref() == Some("garden.backup")
+    }
+}
+
 impl fmt::Display for Unknown {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "unknown key {} is ignored", self.key)?;
@@ -53,6 +60,9 @@ impl fmt::Display for Unknown {
 
 /// The prefix of the dynamic keys in a configuration file.
 const PREFIX: &str = "bootstrap.dcs.";
+
+/// Where [`usable`] leaves `true` for a passphrase that it has removed, so that no member makes plain backups instead.
+pub(crate) const PASSPHRASE: [&str; 3] = ["garden", "backup", "passphrase"];
 
 /// Lists the invalid values of a dynamic configuration.
 pub fn problems(document: &Map<String, Value>) -> Vec<Problem> {
@@ -130,17 +140,7 @@ pub fn usable(
         key,
         expected: String::from("the value itself, not the *** that hides it"),
     }));
-    for key in keys::BACKUP_LOCAL {
-        let key = format!("garden.backup.{}", key.path);
-        let parts: Vec<&str> = key.split('.').collect();
-        if at(&usable, &parts).is_some_and(|value| !value.is_null()) {
-            merge::set(&mut usable, &parts, Value::Null);
-            let expected =
-                "it in each member's own file, and not here, where etcd shows it in plain text";
-            let expected = String::from(expected);
-            problems.push(Problem { key, expected });
-        }
-    }
+    problems.extend(remove_secrets(&mut usable, document));
     for Described { path, key, .. } in keys::all() {
         // The dynamic postgresql section accepts all keys of the local section.
         let dynamic = match path.strip_prefix(PREFIX) {
@@ -163,6 +163,61 @@ pub fn usable(
         merge::set(&mut usable, &parts, last_good.cloned().unwrap_or_default());
     }
     (usable, problems)
+}
+
+/// Removes the keys of `garden.backup` that are secrets or may be, and lists the known ones.
+fn remove_secrets(usable: &mut Map<String, Value>, document: &Map<String, Value>) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for key in keys::BACKUP_LOCAL {
+        let key = format!("garden.backup.{}", key.path);
+        let parts: Vec<&str> = key.split('.').collect();
+        if at(usable, &parts).is_some_and(|value| !value.is_null()) {
+            merge::set(usable, &parts, Value::Null);
+            let expected =
+                "it in each member's own file, and not here, where etcd shows it in plain text";
+            let expected = String::from(expected);
+            problems.push(Problem { key, expected });
+        }
+    }
+    let mut encrypts = false;
+    for stray in unknown(document).iter().filter(|it| it.is_of_backup()) {
+        encrypts |= stray.meant.as_ref().is_some_and(|it| it.contains("pass"));
+        // The name itself may contain dots.
+        for section in ["", "garden.", "garden.backup.", "garden.backup.s3."] {
+            if let Some(name) = stray.key.strip_prefix(section) {
+                let path = Vec::from_iter(section.split_terminator('.').chain([name]));
+                encrypts |= at(document, &path).is_some_and(|it| has_passphrase(name, it));
+                merge::set(usable, &path, Value::Null);
+            }
+        }
+    }
+    let section = at(document, &["garden", "backup"]);
+    if encrypts || section.is_some_and(|it| has_passphrase("", it)) {
+        merge::set(usable, &PASSPHRASE, Value::Bool(true));
+    }
+    problems
+}
+
+/// Whether a key, or one below it, is named like `passphrase` or pgBackRest's `repo1-cipher-pass`, and is set.
+fn has_passphrase(name: &str, value: &Value) -> bool {
+    match value {
+        Value::Object(map) => map.iter().any(|(name, value)| has_passphrase(name, value)),
+        single => name.contains("pass") && !single.is_null() && *single != "",
+    }
+}
+
+/// `bootstrap.dcs` without what may not become `/config`, and the list of that.
+pub(crate) fn initial(dcs: &Map<String, Value>) -> (Map<String, Value>, Vec<Problem>) {
+    let (mut initial, mut problems) = usable(dcs, &Map::new());
+    merge::set(&mut initial, &PASSPHRASE, Value::Null);
+    for stray in unknown(dcs).into_iter().filter(Unknown::is_of_backup) {
+        let hint = stray.meant.map(|meant| format!(", such as {meant}"));
+        problems.push(Problem {
+            key: stray.key,
+            expected: format!("a known key{}", hint.unwrap_or_default()),
+        });
+    }
+    (initial, problems)
 }
 
 /// Adjusts `ttl`, `loop_wait` and `retry_timeout` as Patroni does before `bootstrap.dcs` becomes `/config`. Also

@@ -215,6 +215,6 @@ impl LocalConfig {
             .and_then(Value::as_object)
             .cloned()
             .unwrap_or_default();
-        truthy(bootstrap).then(|| clamp(dynamic::usable(&dcs, &Map::new()).0).0)
+        truthy(bootstrap).then(|| clamp(dynamic::initial(&dcs).0).0)
     }
 }

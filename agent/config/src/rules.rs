@@ -34,8 +34,10 @@ pub fn refusal(before: &Map<String, Value>, after: &Map<String, Value>) -> Optio
         return Some(problem.to_string());
     }
     // An unknown key may be a misspelt secret.
+    let known = dynamic::unknown(before);
     let mut unknown = dynamic::unknown(after).into_iter();
-    let unknown = unknown.find(|it| it.key.starts_with("garden.backup.") && is_changed(&it.key))?;
+    let unknown =
+        unknown.find(|it| it.is_of_backup() && (is_changed(&it.key) || !known.contains(it)))?;
     let hint = unknown
         .meant
         .map(|meant| format!("; did you mean {meant}?"));

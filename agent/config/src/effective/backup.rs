@@ -17,6 +17,9 @@ const RESERVED: &[&str] = &[
     "lock-path", "log-level-console", "log-level-stderr", "archive-push-queue-max", "backup-standby", "recovery-option",
 ];
 
+const DROPPED: &str = "the dynamic configuration has a passphrase, which is not used there, so backups would not be \
+    encrypted. Remove it, and set garden.backup.passphrase in each member's own file";
+
 /// The valid values by their path below `garden.backup`, and the mistakes.
 #[derive(Default)]
 struct Given {
@@ -60,6 +63,9 @@ pub(super) fn build(
         ..usual
     };
     let problem = given.problems.into_iter().next().or_else(|| left_out(top));
+    let is_dropped = backup.passphrase.is_none()
+        && dynamic::at(shared, &dynamic::PASSPHRASE).is_some_and(truthy);
+    let problem = problem.or_else(|| is_dropped.then(|| DROPPED.into()));
     backup.problem = problem.or_else(|| incomplete(&backup));
     if let Some(problem) = &backup.problem {
         top.notes.push(problem);
@@ -70,8 +76,9 @@ pub(super) fn build(
 /// A mistake in `bootstrap.dcs`, which never reaches the dynamic configuration.
 fn left_out(top: &Section<'_>) -> Option<String> {
     let dcs = dynamic::at(&top.map, &["bootstrap", "dcs"])?.as_object()?;
-    let mut problems = dynamic::problems(dcs).into_iter();
-    let problem = problems.find(|problem| problem.key.starts_with("garden.backup"))?;
+    let mut problems = dynamic::initial(dcs).1.into_iter();
+    let problem = problems
+        .find(|it| it.key.contains("garden.backup") || it.expected.contains("garden.backup"))?;
     Some(format!("bootstrap.dcs.{problem}"))
 }
 
@@ -151,7 +158,9 @@ impl Given {
                 ),
                 (
                     "dynamic configuration".into(),
-                    dynamic::at(shared, &path).cloned(),
+                    dynamic::at(shared, &path)
+                        .filter(|_| path != dynamic::PASSPHRASE)
+                        .cloned(),
                 ),
             ];
             let is_set = |value: &Value| !value.is_null() && *value != "";

@@ -226,7 +226,7 @@ pub(super) fn bootstrap(
 /// `bootstrap.dcs`, with a message for each value that is changed or left out.
 fn bootstrap_dcs(section: &Section<'_>) -> Result<Map<String, Value>, ConfigError> {
     let dcs = section.sub("dcs")?;
-    let (usable, problems) = dynamic::usable(&dcs.map, &Map::new());
+    let (usable, problems) = dynamic::initial(&dcs.map);
     for problem in problems {
         let origin = dcs.origin(&problem.key);
         section

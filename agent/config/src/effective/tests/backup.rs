@@ -14,8 +14,7 @@ fn backup(file: &str, env: &[(&str, &str)], shared: Value) -> Backup {
 
 #[test]
 fn a_variable_wins_over_the_file_and_the_file_over_etcd() {
-    let shared =
-        json!({"repository": "/a/", "keep": 2, "stanza": "shared", "passphrase": "in etcd"});
+    let shared = json!({"repository": "/a/", "keep": 2, "stanza": "shared"});
     let env = [
         ("GARDEN_BACKUP_STANZA", "env"),
         ("GARDEN_BACKUP_S3_KEY", "0123"),
@@ -30,7 +29,45 @@ fn a_variable_wins_over_the_file_and_the_file_over_etcd() {
     assert_eq!((found.keep, &*found.stanza), (Some(Keep::Days(28)), "env"));
     assert_eq!(found.full.to_string(), "off");
     assert_eq!(found.s3.key, Some(SecretSource::Text(Secret::new("0123"))));
-    assert_eq!(found.passphrase, None);
+}
+
+#[test]
+fn a_passphrase_in_etcd_is_neither_used_nor_replaced_by_plain_backups() {
+    for shared in [
+        json!({"passphrase": "hush"}),
+        json!({"passphrase": "***"}),
+        json!({"passphrase_file": "/hush"}),
+        json!({"pasphrase": "hush"}),
+        json!({"options": {"repo1-cipher-pass": "hush"}}),
+    ] {
+        let stored = map(json!({"garden": {"backup": shared}}));
+        let in_force = Value::Object(crate::accepted::accepted(&stored, &map(json!({}))).0);
+        assert!(!in_force.to_string().contains("hush"), "{in_force}");
+        let section = &in_force["garden"]["backup"];
+        let found = backup("garden: {backup: {repository: /a}}", &[], section.clone());
+        assert!(
+            found.problem.is_some() && found.passphrase.is_none(),
+            "{shared}"
+        );
+        let own = "garden: {backup: {repository: /a, passphrase_file: /own}}";
+        assert_eq!(backup(own, &[], section.clone()).problem, None, "{shared}");
+    }
+}
+
+#[test]
+fn a_misspelt_secret_does_not_become_the_first_configuration() {
+    for garden in [
+        "{backup: {passphrse: hush}}",
+        "{backup: {s3: {secert: hush}}}",
+        "{backup: {s3.secret: hush}}",
+        "{bakup: {passphrase: hush}}",
+    ] {
+        let file = format!("bootstrap: {{dcs: {{garden: {garden}}}}}");
+        let initial = json!(local(&file, &[]).bootstrap_dcs());
+        assert!(initial.get("garden").is_none(), "{initial}");
+        let found = backup(&file, &[], json!({"repository": "/a"})).problem;
+        assert!(found.is_some_and(|it| !it.contains("hush")), "{garden}");
+    }
 }
 
 #[test]

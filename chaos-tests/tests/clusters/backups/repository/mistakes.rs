@@ -1,6 +1,6 @@
 //! Settings and repositories that cannot be used are named, and cost no WAL.
 
-use super::{archives, builder, keeps_wal, names, restores, set, writes};
+use super::{archives, builder, keeps_wal, names, put, restores, set, writes};
 use anyhow::ensure;
 use chaos_tests::backups::{
     self, await_backups, backed_up, files, has_wal, new_directory, repository, state_until,
@@ -46,6 +46,41 @@ fn secrets_and_bad_values_do_not_reach_etcd() {
             "{stored}"
         );
         Ok(())
+    });
+}
+
+#[test]
+fn a_misspelt_secret_of_the_bootstrap_does_not_reach_etcd() {
+    cluster_test("repository_misspelt", async {
+        let cluster = builder(1)?.prepare()?;
+        let dir = new_directory(&cluster, "repository")?;
+        backups::start_with(&cluster, &json!({"repository": dir, "passphrse": "s3cr3t"})).await?;
+        let stored = cluster.key("config").await?.unwrap_or_default();
+        ensure!(!stored.contains("s3cr3t"), "{stored}");
+        names(cluster.member(0)?, "garden.backup.passphrase").await?;
+        ensure!(files(&dir).is_empty());
+        Ok(())
+    });
+}
+
+#[test]
+fn a_passphrase_that_another_tool_stores_leads_to_no_plain_backup() {
+    cluster_test("repository_stored", async {
+        let cluster = builder(1)?.start().await?;
+        let (leader, dir) = (
+            whole(&cluster).await?,
+            new_directory(&cluster, "repository")?,
+        );
+        let mut config = cluster.dynamic().await?;
+        config["garden"]["backup"] = json!({"repository": dir, "passphrase": "s3cr3t"});
+        put(&cluster, "config", &config.to_string()).await?;
+        let has_tried =
+            |state: &serde_json::Value| state["error"].is_string() || state["access"] == "writes";
+        let state = state_until(leader, "a first attempt", has_tried).await?;
+        ensure!(files(&dir).is_empty(), "{state}");
+        let own = json!({"garden": {"backup": {"passphrase": "another"}}});
+        leader.reconfigure(&own).await?;
+        writes(leader).await
     });
 }
 

@@ -80,6 +80,12 @@ async fn restores(cluster: &Cluster, repository: &Path, rows: &str) -> Result<()
     Ok(())
 }
 
+/// Writes a key as another tool would.
+async fn put(cluster: &Cluster, key: &str, value: &str) -> Result<()> {
+    let key = format!("/service/{}/{key}", chaos_tests::template::SCOPE);
+    chaos_tests::etcd_api::put(&[cluster.ports().etcd], &key, value.as_bytes()).await
+}
+
 async fn set(cluster: &Cluster, backup: Value) -> Result<()> {
     cluster.patch(json!({"garden": {"backup": backup}})).await
 }
