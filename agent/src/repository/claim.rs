@@ -142,15 +142,21 @@ impl<'a> Round<'a> {
         }
         // A machine without data may have been a member of the cluster of which this one is a copy.
         let reads = note.claim.reads.clone().filter(|_| stored.is_none());
-        if has_data && shared.token.is_none() && (note.claim.token.is_some() || reads.is_some()) {
+        let is_lost = shared.token.is_none() && (note.claim.token.is_some() || reads.is_some());
+        let is_outdated = shared.token.is_some()
+            && shared.token == note.claim.token
+            && shared.changed < note.claim.changed;
+        if has_data && (is_lost || is_outdated) {
             ensure!(
                 system.is_some(),
                 "the cluster has no system identifier in etcd yet"
             );
             if note.system == system {
-                (shared.token, shared.repository) =
-                    (note.claim.token.clone(), note.claim.repository.clone());
-                shared.reads = shared.reads.or(reads);
+                shared = Claim {
+                    reads: shared.reads.or(reads),
+                    inherits: shared.inherits,
+                    ..note.claim.clone()
+                };
             }
         }
         (note.scope, note.system) = (scope, system.or(note.system));
@@ -187,7 +193,8 @@ impl<'a> Round<'a> {
             self.stored = Some(text);
         }
         let begins_to_read = claim.reads.is_some() && claim.reads != self.note.claim.reads;
-        if claim.repository != self.note.claim.repository || begins_to_read {
+        let is_found_here = claim.place == Some(self.repository.place());
+        if claim.repository != self.note.claim.repository || begins_to_read || is_found_here {
             self.note.place = self.repository.place();
         }
         // After a promotion, a standby cluster keeps its WAL until it knows whether it takes over.
@@ -221,6 +228,17 @@ impl<'a> Round<'a> {
             .standing(&self.note.scope, record, has_moved)
     }
 
+    /// Whether the place is empty although the cluster has read there.
+    fn is_unmounted(&self, catalog: &Catalog) -> bool {
+        let has_read =
+            self.note.claim.reads.is_some() && self.note.place == self.repository.place();
+        has_read && catalog.databases.is_empty()
+    }
+
+    fn found_here(&self, claim: Claim) -> Claim {
+        claim.found_at(self.repository.place(), &self.note.claim, now())
+    }
+
     async fn follow(&mut self) -> Result<Access> {
         let is_standby_cluster = self.ctx.cluster().standby_cluster.is_some();
         let leader = self
@@ -232,7 +250,9 @@ impl<'a> Round<'a> {
             .and_then(|leader| leader.timeline)
             .or(self.note.followed);
         self.store(self.note.claim.clone()).await?;
-        self.repository.info(self.cancel).await?;
+        if self.is_unmounted(&self.repository.info(self.cancel).await?) {
+            return Err(self.repository.elsewhere());
+        }
         let record = self.repository.owner(self.cancel).await?;
         let (claim, config) = (self.note.claim.clone(), self.ctx.config());
         let is_local = config
@@ -277,7 +297,7 @@ impl<'a> Round<'a> {
         claim
             .repository
             .take_if(|id| record.is_none_or(|record| record.id != *id));
-        self.store(claim).await?;
+        self.store(self.found_here(claim)).await?;
         if is_new {
             let location = &self.repository.location;
             tracing::warn!(
@@ -298,10 +318,7 @@ impl<'a> Round<'a> {
         let writer = record.as_ref().map_or("", |record| &record.token);
         let takes_over = asked || self.note.claim.inherits.as_deref() == Some(writer);
         let standing = self.standing(record.as_ref());
-        let has_read =
-            self.note.claim.reads.is_some() && self.note.place == self.repository.place();
-        let is_unmounted = has_read && catalog.databases.is_empty();
-        if (standing == Standing::Elsewhere || is_unmounted) && !asked {
+        if (standing == Standing::Elsewhere || self.is_unmounted(&catalog)) && !asked {
             return Err(self.repository.elsewhere());
         }
         // A copy that was upgraded has another system identifier.
@@ -448,7 +465,7 @@ impl<'a> Round<'a> {
             repository: Some(record.id.clone()),
             ..Claim::default()
         };
-        let access = self.writes(claim).await?;
+        let access = self.writes(self.found_here(claim)).await?;
         if was_closed {
             wake_archiver(self.ctx).await;
         }

@@ -50,6 +50,10 @@ pub struct Claim {
     pub token: Option<String>,
     /// The [`OwnerRecord::id`] of the repository to which it has written last.
     pub repository: Option<String>,
+    /// The settings with which the leader has last found the repository. Each member with the same ones must find it, too.
+    pub place: Option<String>,
+    /// When `repository` or `place` has changed last. It always grows, so an etcd from a backup is recognized.
+    pub changed: WallTime,
     /// The token of the writer, if the leader has found that to be another cluster; empty for a writer without one.
     pub reads: Option<String>,
     /// The token of the site from which `gardenctl switchover-site` has moved the primary to this cluster.
@@ -87,6 +91,17 @@ impl Claim {
         let mut target: Self = serde_json::from_str(target.unwrap_or("{}")).ok()?;
         target.inherits = Some(token);
         serde_json::to_string(&target).ok()
+    }
+
+    /// The claim that follows `before`, after the leader has found the repository at this place.
+    pub fn found_at(mut self, place: String, before: &Self, now: WallTime) -> Self {
+        self.place = Some(place);
+        self.changed = match (&self.place, &self.repository) == (&before.place, &before.repository)
+        {
+            true => before.changed,
+            false => now.max(WallTime(before.changed.0.saturating_add(1))),
+        };
+        self
     }
 
     /// `has_moved`: the operator has changed the place of the repository, so another one is expected there.

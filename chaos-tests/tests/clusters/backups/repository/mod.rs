@@ -2,6 +2,7 @@
 
 mod adoption;
 mod mistakes;
+mod moves;
 mod quick;
 mod writers;
 
