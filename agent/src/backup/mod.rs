@@ -29,6 +29,7 @@ use crate::lease::Etcd;
 use crate::lease::peers::Peers;
 use crate::postgres::PgContext;
 use garden_config::AgentConfig;
+use garden_config::value::parse_bool;
 use garden_report::backup::coverage::Coverage;
 use garden_report::backup::{State, due};
 use garden_report::rest::Published;
@@ -221,6 +222,22 @@ impl Service {
         due::trial(schedule, record, history, first, backed_up)
     }
 
+    /// Whether the primary does not archive, and the operator's own setting would outlast a restart.
+    fn is_archive_mode_off(&self) -> bool {
+        let mut own = self
+            .config
+            .postgresql
+            .parameters
+            .iter()
+            .chain(self.config.postgresql.parameters_by_role.values().flatten());
+        let is_set = own.any(|(name, value)| {
+            name.eq_ignore_ascii_case("archive_mode") && parse_bool(value) == Some(false)
+        });
+        let server = self.primary.server().filter(|server| !server.archives);
+        self.config.backup.is_wanted
+            && server.is_some_and(|server| is_set || server.is_altered_to_off)
+    }
+
     fn state(&self) -> State {
         let (settings, server) = (&self.config.backup, self.primary.server());
         let has_repository = settings.repository.is_some();
@@ -231,11 +248,14 @@ impl Service {
             restore_method: self.config.commands.restore_method.is_some(),
             check: settings.check,
             awaits_restart: has_repository && server.is_some_and(|server| !server.archives),
-            own_archive_command: has_repository && !settings.supplied.contains(&"archive_command"),
+            archive_mode_is_off: self.is_archive_mode_off(),
+            own_archive_command: settings.is_wanted
+                && (!settings.supplied.contains(&"archive_command")
+                    || server.is_some_and(|server| server.has_own_command)),
             error: settings.problem.clone(),
             ..State::default()
         };
-        let drops = has_repository && !state.own_archive_command;
+        let drops = settings.is_wanted && !state.own_archive_command;
         let wal_limit = settings.wal_limit.filter(|_| drops);
         self.primary.describe(&mut state, wal_limit);
         if !self.is_configured() {

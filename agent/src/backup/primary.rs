@@ -23,6 +23,12 @@ use std::time::Duration;
 const MODE: &str = "SELECT pg_catalog.current_setting('archive_mode') <> 'off', \
     pg_catalog.pg_size_bytes(pg_catalog.current_setting('wal_segment_size'))";
 
+/// What a reload can change: `archive_command`, and whether `ALTER SYSTEM` keeps `archive_mode` off.
+const RELOADED: &str = "SELECT pg_catalog.current_setting('archive_command'), \
+    CASE WHEN pg_catalog.current_setting('archive_mode') <> 'off' THEN false ELSE EXISTS (\
+    SELECT FROM pg_catalog.pg_file_settings WHERE name = 'archive_mode' AND sourcefile LIKE '%/postgresql.auto.conf' \
+    AND pg_catalog.lower(setting) IN ('off', 'false', 'no', '0')) END";
+
 const SQL_LIMIT: Duration = Duration::from_secs(5);
 
 /// How long a new leader waits to learn whether its predecessor has archived everything.
@@ -33,6 +39,10 @@ pub(super) struct Server {
     pub lineage: Lineage,
     /// `archive_mode` is not `off`.
     pub archives: bool,
+    /// It archives with something else than the agent's command, whichever file says so.
+    pub has_own_command: bool,
+    /// `ALTER SYSTEM` has set `archive_mode` to `off`.
+    pub is_altered_to_off: bool,
     /// Since when this agent has seen it.
     pub since: WallTime,
     /// No WAL below this position waits for the archiver.
@@ -109,6 +119,8 @@ impl Server {
                 segment_bytes: row.try_get::<_, i64>(1).ok()?.unsigned_abs().max(1),
             },
             archives: row.try_get(0).ok()?,
+            has_own_command: false,
+            is_altered_to_off: false,
             since: clock::wall(),
             archived: Lsn::NONE,
             archived_at: None,
@@ -121,6 +133,20 @@ impl Server {
             growth: Growth::default(),
             full_in: None,
         })
+    }
+
+    /// Keeps the last values if the server does not respond.
+    async fn read_settings(&mut self, ctx: &PgContext) -> Option<()> {
+        let client = ctx.kept.session()?;
+        let query = client.query_typed(RELOADED, &[]);
+        let row = tokio::time::timeout(SQL_LIMIT, query)
+            .await
+            .ok()?
+            .ok()?
+            .pop()?;
+        self.has_own_command = self.archives && !crate::repository::is_gate(row.try_get(0).ok()?);
+        self.is_altered_to_off = row.try_get(1).ok()?;
+        Some(())
     }
 
     /// `position` is older than the files, so each segment before it has a status file, and later ones may.
@@ -202,6 +228,9 @@ impl Primary {
             is_new |= self.0.is_some();
         }
         if let Some(server) = &mut self.0 {
+            if ctx.config().backup.is_wanted {
+                server.read_settings(ctx).await;
+            }
             let (dir, lineage) = (ctx.data_dir(), server.lineage.clone());
             // The checks of the machine report a disk that fails.
             if let Some(Ok(files)) = disk::on_disk(move || Files::read(&dir, &lineage)).await {

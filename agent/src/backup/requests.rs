@@ -59,6 +59,10 @@ impl Service {
             )));
         }
         require(
+            !self.is_archive_mode_off(),
+            "archive_mode is set to off: remove that setting, and run `gardenctl roll`",
+        )?;
+        require(
             self.primary.server().is_some_and(|server| server.archives),
             "PostgreSQL must be restarted before it archives WAL: run `gardenctl roll`",
         )

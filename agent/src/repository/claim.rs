@@ -198,7 +198,8 @@ impl<'a> Round<'a> {
             self.note.place = self.repository.place();
         }
         // After a promotion, a standby cluster keeps its WAL until it knows whether it takes over.
-        let is_final = self.ctx.cluster().standby_cluster.is_none() && claim.inherits.is_none();
+        self.note.is_standby_cluster = self.ctx.cluster().standby_cluster.is_some();
+        let is_final = !self.note.is_standby_cluster && claim.inherits.is_none();
         self.write(notes::READER, claim.reads.clone().filter(|_| is_final))
             .await?;
         self.note.claim = claim;

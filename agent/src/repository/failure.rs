@@ -6,6 +6,9 @@ use garden_config::secret::Secret;
 const PASSPHRASE: &str =
     "garden.backup.passphrase is wrong or missing, or the repository is not encrypted";
 
+pub(super) const NOT_ARCHIVED: &str =
+    "the backup's WAL has not reached this repository: check archive_command";
+
 /// Signs of a wrong passphrase.
 const UNDECRYPTED: [&str; 5] = [
     "CryptoError",
@@ -27,7 +30,8 @@ const CAUSES: &[(&str, &str)] = &[
     ("Read-only file system", "the directory is read-only: mount it for writing, and add it to ReadWritePaths of the agent's systemd unit"),
     ("Permission denied", "the agent's user lacks a permission"),
     ("unable to verify certificate", "the server's certificate is not trusted: set garden.backup.s3.ca_file"),
-    ("was not archived before", "the backup's WAL has not reached this repository: check archive_command"),
+    ("was not archived before", NOT_ARCHIVED),
+    ("archive_mode=always", "pgBackRest makes no backups with archive_mode always: set it to on, and run `gardenctl roll`"),
 ];
 
 /// The most characters that are quoted.

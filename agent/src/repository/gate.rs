@@ -2,7 +2,7 @@
 //!
 //! It reads the repository's record for every file. So a former writer stops with its next file, and a directory that
 //! is not mounted gets nothing. A file is discarded only if the agent has confirmed that another cluster writes, if
-//! the server is a copy in another directory, or above `wal_limit`. In any doubt it fails, and PostgreSQL keeps the file.
+//! the server is a standby cluster's or a copy in another directory, or above `wal_limit`. In any doubt it fails, and PostgreSQL keeps the file.
 //!
 //! The worst case: a file that is in transit during a take-over still arrives, on the former writer's timeline.
 
@@ -73,6 +73,11 @@ fn push(args: &Args) -> Result<()> {
     let note = notes::note(beside)?.filter(|note| note.scope == args.scope);
     let note = note
         .context("the agent has not confirmed the repository yet: see `gardenctl backup list`")?;
+    // With `archive_mode = always`, a standby cluster offers the other site's WAL. A former writer may have its own left.
+    let is_relayed = note.is_standby_cluster && Path::new("standby.signal").try_exists()?;
+    if is_relayed && note.claim.repository.is_none() {
+        return Ok(());
+    }
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let (runtime, cancel) = (runtime.enable_all().build()?, CancellationToken::new());
     let mut call = Call::new(run::program(beside, &args.stanza), &[]);
@@ -86,6 +91,7 @@ fn push(args: &Args) -> Result<()> {
             call.tool = tool.arg("archive-push").arg(&args.file);
             runtime.block_on(call.text(&cancel)).map(drop)
         }
+        Standing::Reader if is_relayed => Ok(()),
         _ if notes::reader(beside)?.as_deref() == Some(owner) => Ok(()),
         Standing::Elsewhere => bail!(
             "the repository is not the one that the cluster writes to. Is it mounted, and shared?"

@@ -32,6 +32,9 @@ pub(super) struct Note {
     pub place: String,
     /// The last timeline on which this member was a standby of its own cluster's primary.
     pub followed: Option<Timeline>,
+    /// The cluster replicates another one.
+    #[serde(default)]
+    pub is_standby_cluster: bool,
 }
 
 fn read(home: &Path, name: &str) -> Result<Option<Vec<u8>>> {

@@ -80,14 +80,17 @@ pub async fn after_edit(
         let text = "the setting is stored, but there will be no backups until this is corrected:";
         return lists(text, lines.collect(), first.action.as_str());
     }
-    for finding in about(Topic::Reader).chain(about(Topic::Differs)) {
+    for finding in [Topic::Reader, Topic::Off, Topic::Differs]
+        .into_iter()
+        .flat_map(about)
+    {
         note(&finding.text());
     }
     let restart = match about(Topic::Restart).next() {
         Some(_) => "`gardenctl roll`, because archive_mode needs a restart. Then run ",
         None => "",
     };
-    if writes {
+    if writes && about(Topic::Off).next().is_none() {
         prose!(
             "Next, run {restart}`gardenctl backup verify`, which waits for the first backup and proves it."
         );

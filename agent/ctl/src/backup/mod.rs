@@ -131,6 +131,7 @@ async fn take_over(watch: Watch<'_>, is_forced: bool) -> CtlResult<()> {
         Some(restart) if restart.topic == Topic::Restart => {
             say!("Next: `gardenctl roll`, because archive_mode needs a restart.")
         }
+        Some(off) if off.topic == Topic::Off => prose!("Warning: {}.", off.text()),
         _ => say!("`gardenctl backup verify` waits for a backup, and proves it."),
     }
     Ok(())

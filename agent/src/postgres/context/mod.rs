@@ -120,7 +120,7 @@ pub struct PgContext {
     /// The backoff for each database in which work on logical slots has failed.
     pub(super) patience: Backoff,
     /// The monitoring session with the local server.
-    pub(super) kept: MonitorConnection,
+    pub(crate) kept: MonitorConnection,
     /// The control file as it was read last.
     pub(super) control: Known,
     /// Whether `pg_wal` ends where the replay of a restarted standby has stalled.

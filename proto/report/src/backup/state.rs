@@ -23,6 +23,8 @@ pub struct State {
     pub access: Access,
     /// The repository is set, but the primary still runs with `archive_mode = off`.
     pub awaits_restart: bool,
+    /// A restart would not help, because the owner has set `archive_mode` to `off`.
+    pub archive_mode_is_off: bool,
     /// The owner has set `archive_command` or `archive_library`, and the agent has left it as it is.
     pub own_archive_command: bool,
     /// Why the repository could not be read or claimed the last time. `backups` is then as of `read_at`.

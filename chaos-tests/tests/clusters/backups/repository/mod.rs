@@ -3,6 +3,7 @@
 mod adoption;
 mod mistakes;
 mod moves;
+mod own_settings;
 mod quick;
 mod writers;
 

@@ -52,6 +52,8 @@ pub enum Topic {
     Gap,
     /// Archiving begins with the next start of PostgreSQL.
     Restart,
+    /// The owner's `archive_mode` prevents all backups.
+    Off,
     /// The repository cannot be read or written.
     Unusable,
     /// The repository belongs to another cluster.
@@ -76,6 +78,7 @@ impl Topic {
             Self::Damaged => "damaged",
             Self::Gap => "gap",
             Self::Restart => "restart",
+            Self::Off => "archive-off",
             Self::Unusable => "unusable",
             Self::Reader => "reader",
             Self::Differs => "differs",
@@ -213,6 +216,11 @@ pub fn obstacle(name: &MemberName, state: &State) -> Option<Finding> {
         );
         let action = "Set another garden.backup.repository. If this cluster replaces the other one, run `gardenctl backup take-over`";
         return Some(Finding::new(Topic::Reader, fact, action));
+    }
+    if state.archive_mode_is_off {
+        let fact = "no WAL is archived and no backup is made, because archive_mode is set to off";
+        let action = "Remove that setting from the dynamic configuration, the members' files or ALTER SYSTEM, and then run `gardenctl roll`";
+        return Some(Finding::new(Topic::Off, fact, action).urgent_if(true));
     }
     let fact = "no WAL is archived and no backup is made until PostgreSQL is restarted with archive_mode on";
     state

@@ -110,6 +110,10 @@ fn failures_are_findings_whatever_the_owner_has_set() {
         (json!({"leads": false}), "unchecked"),
         (json!({"access": "unknown"}), "unchecked"),
         (json!({"awaits_restart": true}), "restart"),
+        (
+            json!({"awaits_restart": true, "archive_mode_is_off": true}),
+            "archive-off!",
+        ),
         (json!({"access": {"reads": {"owner": "o"}}}), "reader"),
         (
             json!({"last_backup_attempt": {"id": 1, "at": 1, "error": "e"}}),
