@@ -214,9 +214,9 @@ pub async fn promote(session: &Session, args: PromoteCluster) -> CtlResult<()> {
         ),
     };
     let named = args.cluster_name.as_deref();
-    change_cluster(session, named, args.force.force, change)
-        .await
-        .map(drop)
+    let cluster = change_cluster(session, named, args.force.force, change).await?;
+    crate::backup::after_promotion(session, &cluster).await;
+    Ok(())
 }
 
 /// A change between an independent cluster and a standby cluster.

@@ -1,11 +1,11 @@
-//! After `edit-config` has set a repository: whether the members can use it, and what comes next.
+//! After `edit-config` has set a repository, or a site was promoted: whether the members can use it, and what comes next.
 
 use crate::access::cluster::Cluster;
 use crate::access::session::Session;
 use crate::error::{CtlResult, lists};
 use crate::output::console::note;
 use crate::prose;
-use garden_report::backup::findings::{Replies, Reply, Topic};
+use garden_report::backup::findings::{self, Replies, Reply, Topic};
 use garden_report::backup::{Access, State};
 use garden_report::overview::Facts;
 use serde_json::{Map, Value};
@@ -96,4 +96,27 @@ pub async fn after_edit(
         );
     }
     Ok(())
+}
+
+/// Says what the backups of a promoted site need. It never takes over by itself, because the other site may be alive.
+pub async fn after_promotion(session: &Session, cluster: &Cluster) {
+    let began = Instant::now();
+    while began.elapsed() < LIMIT {
+        let replies = session.backups(cluster).await;
+        let mut states = replies
+            .iter()
+            .filter_map(|(name, reply)| Some((name, reply.state()?)));
+        let Some((name, state)) =
+            states.find(|(_, state)| state.leads && state.repository.is_some())
+        else {
+            return;
+        };
+        if let Some(obstacle) = findings::obstacle(name, state) {
+            return note(&obstacle.text());
+        }
+        if state.access == Access::Writes {
+            return;
+        }
+        tokio::time::sleep(POLL).await;
+    }
 }

@@ -7,7 +7,7 @@ mod edit;
 mod leader;
 mod list;
 
-pub use edit::after_edit;
+pub use edit::{after_edit, after_promotion};
 
 use crate::access::cluster::Cluster;
 use crate::access::session::Session;

@@ -184,6 +184,41 @@ fn an_upgrade_that_pgbackrest_cannot_follow_is_refused_beforehand() {
 }
 
 #[test]
+fn a_promoted_site_fails_doctor_until_it_takes_over() {
+    cluster_test("repository_promoted", async {
+        let builder = builder(2)?.configure(|settings| {
+            settings.local = json!({"postgresql": {"parameters": {"archive_mode": "on"}}});
+        });
+        let sites = Sites::start(builder).await?;
+        let swap = sites.settle().await?;
+        let (first, second) = (&swap.from.cluster, &swap.to.cluster);
+        let dir = new_directory(first, "repository")?;
+        let backup = json!({"repository": dir, "verify": "off"});
+        set(first, backup.clone()).await?;
+        await_backups(first, 1).await?;
+        set(second, backup).await?;
+        reads(swap.standby_leader).await?;
+        for member in first.members() {
+            member.lose()?;
+        }
+        let said = second.ctl_ok(&["promote-cluster", "--force"]).await?;
+        crate::doctor::reports(second, 1, &[("FAIL", "belongs to another cluster")]).await?;
+        ensure!(said.contains("take-over"), "{said}");
+        let series = "finding=\"reader\"} 1";
+        let leader = whole(second).await?;
+        ensure!(
+            leader
+                .ask("GET", "/metrics", None)
+                .await?
+                .body
+                .contains(series)
+        );
+        second.ctl_ok(&["backup", "take-over", "--force"]).await?;
+        archives(leader, &dir).await
+    });
+}
+
+#[test]
 fn the_second_site_reads_until_a_swap_makes_it_the_writer() {
     cluster_test("repository_sites", async {
         let builder = builder(2)?.configure(|settings| {

@@ -212,10 +212,10 @@ pub fn obstacle(name: &MemberName, state: &State) -> Option<Finding> {
     };
     if let Access::Reads { owner } = &state.access {
         let fact = format!(
-            "{repository} belongs to another cluster, named {owner}, so this cluster only reads it and has no backups"
+            "{repository} belongs to another cluster, named {owner}, so this cluster only reads it: it discards its WAL, and has no backups"
         );
-        let action = "Set another garden.backup.repository. If this cluster replaces the other one, run `gardenctl backup take-over`";
-        return Some(Finding::new(Topic::Reader, fact, action));
+        let action = "If this cluster replaces the other one, run `gardenctl backup take-over`. Otherwise set another garden.backup.repository";
+        return Some(Finding::new(Topic::Reader, fact, action).urgent_if(state.check));
     }
     if state.archive_mode_is_off {
         let fact = "no WAL is archived and no backup is made, because archive_mode is set to off";

@@ -114,7 +114,6 @@ fn failures_are_findings_whatever_the_owner_has_set() {
             json!({"awaits_restart": true, "archive_mode_is_off": true}),
             "archive-off!",
         ),
-        (json!({"access": {"reads": {"owner": "o"}}}), "reader"),
         (
             json!({"last_backup_attempt": {"id": 1, "at": 1, "error": "e"}}),
             "backup-failed",
@@ -134,6 +133,13 @@ fn failures_are_findings_whatever_the_owner_has_set() {
             assert_eq!(labels(vec![reply(&changes)], false), expected, "{changes}");
         }
     }
+}
+
+#[test]
+fn a_primary_that_only_reads_fails_unless_it_wants_no_backups() {
+    let reader = json!({"access": {"reads": {"owner": "o"}}});
+    assert_eq!(labels(vec![reply(&reader)], false), "reader!");
+    assert_eq!(labels(vec![reply(&unchecked(&reader))], false), "reader");
 }
 
 #[test]
