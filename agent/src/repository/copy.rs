@@ -4,7 +4,7 @@
 //! writes between two checks, which is far less than the reserve.
 
 use super::run::Call;
-use super::{Repository, blocking};
+use super::{Repository, backlog, blocking};
 use crate::postgres::pgdata::has_room;
 use crate::postgres::{PgContext, connect};
 use anyhow::{Result, anyhow, bail};
@@ -49,6 +49,7 @@ fn measured(line: &str) -> Option<(f64, f64)> {
 async fn copy(
     mut call: Call,
     progress: &(dyn Fn(Progress) + Sync),
+    printed: &(dyn Fn(&str) + Sync),
     cancel: &CancellationToken,
 ) -> Result<()> {
     call.tool = call.tool.arg("--log-level-console=detail");
@@ -65,7 +66,11 @@ async fn copy(
         }
         (None, None) => {}
     };
-    call.run(&mut read, cancel).await.map(drop)
+    let mut both = |line: &str| {
+        printed(line);
+        read(line);
+    };
+    call.run(&mut both, cancel).await.map(drop)
 }
 
 /// `--name=PATH`.
@@ -98,7 +103,7 @@ impl Repository {
         let user = format!("--pg1-user={}", connect::user_of(&pg.superuser));
         let database = format!("--pg1-database={}", pg.database);
         let mut call = self
-            .call(&["backup", kind, &port, &user, &database])
+            .call(&["backup", kind, &port, &user, &database, backlog::NO_TIMEOUT])
             .await?;
         call.tool
             .args
@@ -110,17 +115,31 @@ impl Repository {
         }
         call.tool = call.tool.arg(path_option("pg1-path", &data_dir));
         call.tool = call.tool.envs(environment).env("PGOPTIONS", options);
-        let failed =
-            |error: anyhow::Error| anyhow!("the backup to {} has failed: {error:#}", self.location);
-        let Some(dir) = self.directory_beside(data_dir).await.map_err(failed)? else {
-            return copy(call, progress, cancel).await.map_err(failed);
+        let result = self.supervise(call, &data_dir, progress, cancel).await;
+        result.map_err(|error| anyhow!("the backup to {} has failed: {error:#}", self.location))
+    }
+
+    /// Runs a backup until it ends, crowds the disk of the data, or waits for an archiver that is stuck.
+    async fn supervise(
+        &self,
+        call: Call,
+        data_dir: &Path,
+        progress: &(dyn Fn(Progress) + Sync),
+        cancel: &CancellationToken,
+    ) -> Result<()> {
+        let dir = self.directory_beside(data_dir.to_owned()).await?;
+        let (tell, awaited) = tokio::sync::watch::channel(None);
+        let printed = |line: &str| drop(tell.send_replace(backlog::awaited(line)));
+        let is_busy = call.is_busy.clone();
+        let stopped = tokio::select! {
+            Some(result) = async { Some(until_crowded(dir.as_ref()?).await) } => result,
+            result = self.until_stuck(data_dir, awaited, &is_busy, cancel) => result,
+            result = copy(call, progress, &printed, cancel) => return result,
         };
-        let crowded = tokio::select! {
-            result = until_crowded(&dir) => result,
-            result = copy(call, progress, cancel) => return result.map_err(failed),
-        };
-        self.remove_unfinished(&dir).await;
-        crowded.map_err(failed)
+        if let Some(dir) = dir {
+            self.remove_unfinished(&dir).await;
+        }
+        stopped
     }
 
     /// The option that keeps the default from expiring what the operator's own commands have kept for longer.
@@ -196,7 +215,7 @@ impl Repository {
         let places = [("pg1-path", Some(dir)), ("tablespace-map-all", tablespaces)];
         let places = places.map(|(name, path)| path.map(|path| path_option(name, path)));
         call.tool.args.extend(places.into_iter().flatten());
-        let restored = copy(call, progress, cancel).await;
+        let restored = copy(call, progress, &|_| {}, cancel).await;
         restored
             .map_err(|error| anyhow!("cannot restore {label} from {}: {error:#}", self.location))
     }

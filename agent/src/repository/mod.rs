@@ -8,6 +8,7 @@
 //! Each call can be cancelled, dies with the agent, and ends when it makes no progress. The worst case: while the
 //! repository or its record cannot be read, nothing is archived, and the primary keeps its WAL.
 
+mod backlog;
 mod claim;
 mod conf;
 mod copy;

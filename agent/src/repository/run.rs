@@ -9,6 +9,8 @@ use std::ffi::OsString;
 use std::io;
 use std::path::Path;
 use std::process::{ExitStatus, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::Child;
@@ -38,6 +40,8 @@ pub(super) struct Call {
     pub separator: u8,
     /// How long the program may neither print nor copy.
     pub stall_limit: Duration,
+    /// Set by the caller while the program waits for something that makes progress.
+    pub is_busy: Arc<AtomicBool>,
     /// Masked in its error.
     pub secrets: Vec<Secret>,
 }
@@ -97,6 +101,7 @@ impl Call {
             tool: tool.arg("--log-level-stderr=error").dies_with_us(),
             separator: b'\n',
             stall_limit: REQUEST_LIMIT,
+            is_busy: Arc::default(),
             secrets: Vec::new(),
         }
     }
@@ -166,7 +171,7 @@ impl Call {
                 result = &mut ending, if ended.is_none() => ended = Some(result?),
                 _ = samples.tick() => {
                     let before = std::mem::replace(&mut moved, bytes_moved(pid));
-                    if moved.saturating_sub(before) >= WORK_BYTES {
+                    if self.is_busy.swap(false, Ordering::Relaxed) || moved.saturating_sub(before) >= WORK_BYTES {
                         active = Instant::now();
                     }
                     if active.elapsed() >= self.stall_limit {

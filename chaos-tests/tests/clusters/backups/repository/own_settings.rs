@@ -97,3 +97,34 @@ fn a_standby_cluster_that_always_archives_keeps_no_wal() {
         Ok(())
     });
 }
+
+#[test]
+fn a_backup_waits_for_a_slow_archiver_but_not_for_wal_that_never_arrives() {
+    cluster_test("repository_backlog", async {
+        let cluster = builder(1)?.prepare()?;
+        let leader = cluster.member(0)?;
+        leader.edit(&json!({"garden": {"backup": {"options": {"archive-timeout": 10}}}}))?;
+        let dir = new_directory(&cluster, "repository")?;
+        chaos_tests::backups::start_with(&cluster, &json!({"repository": dir, "verify": "off"}))
+            .await?;
+        await_backups(&cluster, 1).await?;
+        let gate = leader.sql("SHOW archive_command").await?;
+        let use_command = async |command: &str| {
+            let change = json!({"postgresql": {"parameters": {"archive_command": command}}});
+            cluster.patch(change).await?;
+            leader.sql_until("SHOW archive_command", command).await
+        };
+        use_command(&format!("sleep 2; {gate}")).await?;
+        for _ in 0..10 {
+            leader.sql(SWITCH).await?;
+        }
+        cluster.ctl_ok(&["backup", "now"]).await?;
+        use_command("test -f %p").await?;
+        let (status, said) = cluster.ctl(&["backup", "now"]).await?;
+        ensure!(
+            !status.success() && said.contains("has not reached"),
+            "{said}"
+        );
+        Ok(())
+    });
+}
