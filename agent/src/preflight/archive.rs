@@ -75,8 +75,10 @@ async fn unusable(ctx: &PgContext) -> Option<Problem> {
         Found::Short(bytes) => format!("fetches only {bytes} bytes of"),
         Found::Foreign => String::from("fetches another cluster's file for"),
     };
-    let text = format!(
-        "restore_command {what} {name}, which was archived last. Check that both commands use the same archive on all members"
-    );
+    let advice = match crate::repository::is_gate(command) {
+        true => "`gardenctl backup list` checks the repository",
+        false => "Check that both commands use the same archive on all members",
+    };
+    let text = format!("restore_command {what} {name}, which was archived last. {advice}");
     Some(Problem::new(Topic::Archive, text))
 }

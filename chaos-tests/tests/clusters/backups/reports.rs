@@ -194,3 +194,49 @@ async fn another_repository_is_named(cluster: &Cluster) -> Result<()> {
     .await?;
     crate::verdicts::page_warns(standby, "is /nowhere/&#60;b&#62; on").await
 }
+
+#[test]
+fn an_outage_of_the_repository_is_one_finding() {
+    use chaos_tests::backups::{archive_all, backed_up, repository, state_until};
+    cluster_test("backup_outage", async {
+        let cluster = backed_up(Builder::from_environment()?.quick().members(3).etcds(1)).await?;
+        let leader = chaos_tests::procedures::whole(&cluster).await?;
+        archive_all(leader).await?;
+        let dir = repository(&cluster);
+        shell(&leader.dir, &format!("chmod 0 {}", dir.display()))?;
+        cluster
+            .patch(parameters(json!({"archive_timeout": 5})))
+            .await?;
+        let fills = |state: &Value| state["disk_full_in"].is_u64() && state["error"].is_string();
+        let write = async {
+            while leader
+                .sql("SELECT pg_create_restore_point('test')")
+                .await
+                .is_ok()
+            {
+                tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+            }
+        };
+        tokio::select! {
+            state = state_until(leader, "a filling disk", fills) => drop(state?),
+            () = write => anyhow::bail!("the leader is gone"),
+        }
+        let said = cluster.ctl(&["doctor", "-f", "tsv"]).await?.1;
+        let signs = [
+            "archive_command",
+            "restore_command",
+            "the repository",
+            "be archived",
+        ];
+        let rows = Vec::from_iter(
+            said.lines()
+                .filter(|row| signs.iter().any(|sign| row.contains(sign))),
+        );
+        println!("{}", rows.join("\n"));
+        ensure!(
+            matches!(rows[..], [row] if row.contains("FAIL") && row.contains("lacks a permission")),
+            "{said}"
+        );
+        Ok(())
+    });
+}

@@ -144,6 +144,7 @@ pub fn of_any_change(facts: &Facts) -> Vec<String> {
     let limit = facts.config.native.unarchived_wal_max_mb;
     let archive = facts
         .report(leader)
+        .filter(|_| !facts.repository_fails(leader))
         .and_then(|report| report.archiving.as_deref());
     let archive = archive.map(|trouble| {
         format!("{trouble}. The members keep up to {limit} MB of that WAL, and archive it later")

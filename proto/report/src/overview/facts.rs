@@ -77,6 +77,18 @@ impl Facts {
         self.view.leader_name()
     }
 
+    /// Whether [`Self::backup_findings`] names the repository as the reason why this member cannot archive or fetch WAL.
+    pub fn repository_fails(&self, name: &MemberName) -> bool {
+        let state = |name| self.backups.get(name)?.state();
+        let mut states = [Some(name), self.leader()]
+            .into_iter()
+            .flatten()
+            .filter_map(state);
+        states.any(|state| {
+            state.error.is_some() && state.repository.is_some() && !state.own_archive_command
+        })
+    }
+
     /// What needs an operator, as far as [`Self::backups`] shows it.
     pub fn backup_findings(&self) -> Vec<Finding> {
         let is_standby_cluster = self.config.standby_cluster.is_some();

@@ -138,7 +138,9 @@ pub fn notes(facts: &Facts) -> Vec<Problem> {
             .or_else(|| replay_paused(report?));
         let found = [
             first,
-            report.and_then(archive),
+            report
+                .filter(|_| !facts.repository_fails(name))
+                .and_then(archive),
             report.and_then(|report| not_reloaded(&facts.scope, name, report)),
             machine(facts, name, record),
             report.and_then(commits_alone),

@@ -181,11 +181,20 @@ pub fn timeline_in_archive(patient: &Patient<'_>, notes: &mut Notes) {
         );
     }
     let trials = patient.trials();
+    let (facts, mut is_explained) = (patient.facts(), false);
     for (name, documents) in trials.members {
+        if facts.repository_fails(name) {
+            is_explained = true;
+            continue;
+        }
         let problems = documents.problems.iter().flatten();
         for problem in problems.filter(|problem| problem.topic == Topic::Archive) {
             notes.warn(CHECK, format!("{name}: {}", problem.text));
         }
+    }
+    // The check of the backups reports the cause.
+    if is_explained {
+        return;
     }
     let evidence = trials.evidence.and(patient.slots().evidence);
     notes.else_pass(
@@ -199,12 +208,12 @@ pub fn timeline_in_archive(patient: &Patient<'_>, notes: &mut Notes) {
 pub fn archive(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "archive";
     let reports = patient.reports();
+    let facts = patient.facts();
     for (name, report) in reports.members {
-        if let Some(trouble) = problems::archive(report) {
+        if let Some(trouble) = problems::archive(report).filter(|_| !facts.repository_fails(name)) {
             notes.warn(CHECK, format!("{name}: {trouble}"));
         }
     }
-    let facts = patient.facts();
     if let Some(gap) = problems::archive_gap(&facts) {
         notes.fail(CHECK, gap.text);
     }
@@ -231,6 +240,10 @@ pub fn archive(patient: &Patient<'_>, notes: &mut Notes) {
         // The check of the backups reports that, unless the owner has switched it off.
         (Some(_), None) if super::backups::of_leader(patient).is_some_and(|state| state.check) => {}
         (Some(_), None) => notes.else_pass(CHECK, evidence, "WAL archiving is off on all members"),
+        (None, _)
+            if facts
+                .leader()
+                .is_some_and(|name| facts.repository_fails(name)) => {}
         (None, _) => notes.else_pass(
             CHECK,
             evidence,

@@ -136,13 +136,14 @@ pub fn of_cluster(
     for (name, reply) in replies {
         let program = match reply {
             Reply::State(state) if Some(name) == leader => {
-                let own = of_leader(name, state, is_standby_cluster, now);
+                let own = as_one(of_leader(name, state, is_standby_cluster, now));
                 found.splice(0..0, own);
                 continue;
             }
             Reply::State(state) => {
-                // One cause that affects all members is one finding.
-                let is_shared = led.is_some_and(|led| led.error == state.error);
+                // One cause is one finding. Its wording depends on the request that has met it.
+                let is_shared = led
+                    .is_some_and(|led| led.error.is_some() && led.repository == state.repository);
                 let differs = led.and_then(|led| difference(name, state, led));
                 found.extend(differs.or_else(|| unusable(name, state).filter(|_| !is_shared)));
                 continue;
@@ -159,6 +160,20 @@ pub fn of_cluster(
         found.extend(is_in_use.then(|| Finding::new(Topic::Differs, fact, action)));
     }
     found
+}
+
+/// Adds the filling disk to its cause. The metrics keep both labels.
+fn as_one(found: Vec<Finding>) -> Vec<Finding> {
+    match found.as_slice() {
+        [disk, cause] if (disk.topic, cause.topic) == (Topic::Disk, Topic::Unusable) => {
+            let fact = format!("{}. {}", cause.fact, disk.fact);
+            vec![Finding {
+                fact,
+                ..cause.clone()
+            }]
+        }
+        _ => found,
+    }
 }
 
 /// The findings from the state of the leader.
@@ -234,7 +249,8 @@ pub fn unusable(name: &MemberName, state: &State) -> Option<Finding> {
     // The setting itself may be invalid.
     let repository = state.repository.as_deref().unwrap_or("of garden.backup");
     let fact = format!("{name} cannot use the repository {repository}: {error}");
-    let action = "All members need pgBackRest, the same garden.backup, and access to the repository as the agent's user";
+    let action =
+        "Remove that cause, or correct garden.backup. The agents then continue by themselves";
     Some(Finding::new(Topic::Unusable, fact, action).urgent_if(true))
 }
 
@@ -247,7 +263,10 @@ fn difference(name: &MemberName, state: &State, led: &State) -> Option<Finding> 
     );
     let action =
         "Remove the setting from the members' own files, and set it with `gardenctl edit-config`";
-    (state.repository != led.repository).then(|| Finding::new(Topic::Differs, fact, action))
+    // The error names a setting that cannot be read.
+    let is_mistake = |state: &State| state.repository.is_none() && state.error.is_some();
+    (state.repository != led.repository && !is_mistake(state) && !is_mistake(led))
+        .then(|| Finding::new(Topic::Differs, fact, action))
 }
 
 fn disk(state: &State) -> Option<Finding> {

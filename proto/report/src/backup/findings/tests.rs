@@ -127,7 +127,7 @@ fn failures_are_findings_whatever_the_owner_has_set() {
             "",
         ),
         (json!({"disk_full_in": 86400}), "disk"),
-        (json!({"disk_full_in": 60, "error": "e"}), "disk! unusable!"),
+        (json!({"disk_full_in": 60, "error": "e"}), "unusable!"),
     ] {
         for changes in [unchecked(&changes), changes] {
             assert_eq!(labels(vec![reply(&changes)], false), expected, "{changes}");
@@ -158,7 +158,12 @@ fn a_member_that_would_not_continue_the_backups_is_named() {
         (json!({}), reply(&json!({"error": "e"})), "unusable!"),
         (
             json!({"error": "e"}),
-            reply(&json!({"error": "e"})),
+            reply(&json!({"error": "in other words"})),
+            "unusable!",
+        ),
+        (
+            json!({}),
+            reply(&json!({"repository": null, "error": "e"})),
             "unusable!",
         ),
         (json!({}), Reply::Patroni, "differs"),
