@@ -538,7 +538,10 @@ impl<'a> Round<'a> {
         let command = match catalog.current() {
             Some(db) if db.system == primary.system => return Ok(()),
             Some(_) => "stanza-upgrade",
-            None => "stanza-create",
+            None => {
+                self.repository.remove_half_stanza(self.cancel).await?;
+                "stanza-create"
+            }
         };
         self.change(&[command, "--no-online"]).await
     }

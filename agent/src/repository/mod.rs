@@ -103,6 +103,28 @@ impl Repository {
     pub fn restore_command(&self) -> String {
         settings::archive_get(&self.home, &self.stanza)
     }
+
+    /// Removes what an interrupted `stanza-create` has left, because pgBackRest refuses to complete it. A stanza with any
+    /// other file stays as it is.
+    async fn remove_half_stanza(&self, cancel: &CancellationToken) -> Result<()> {
+        let (call, mut leftovers) = (self.request(&[]).await?, Vec::new());
+        for part in ["archive", "backup"] {
+            let dir = format!("{part}/{}", self.stanza);
+            let names = call.with(&["repo-ls", &dir]).text(cancel).await?;
+            for name in names.unwrap_or_default().lines() {
+                match name.strip_suffix(".pgbackrest.tmp") {
+                    Some("backup.info" | "archive.info" | "archive.info.copy") => {}
+                    None if matches!(name, "archive.info" | "archive.info.copy") => {}
+                    _ => return Ok(()),
+                }
+                leftovers.push(format!("{dir}/{name}"));
+            }
+        }
+        for path in leftovers {
+            call.with(&["repo-rm", &path]).text(cancel).await?;
+        }
+        Ok(())
+    }
 }
 
 /// Fails unless pgBackRest can create a stanza for this stopped server, in a new repository below `work`.

@@ -85,6 +85,29 @@ fn a_passphrase_that_another_tool_stores_leads_to_no_plain_backup() {
 }
 
 #[test]
+fn a_stanza_whose_creation_was_interrupted_is_created_again() {
+    cluster_test("repository_half", async {
+        let cluster = builder(1)?.start().await?;
+        let (leader, dir) = (
+            whole(&cluster).await?,
+            new_directory(&cluster, "repository")?,
+        );
+        let (path, stanza) = (dir.display(), chaos_tests::template::SCOPE);
+        let half = format!(
+            "pgbackrest --no-config --stanza={stanza} --repo1-path={path} --pg1-path=$PWD/data --lock-path=$PWD/locks \
+             --log-level-file=off --no-online stanza-create && rm {path}/backup/{stanza}/backup.info*"
+        );
+        shell(leader, &half)?;
+        set(&cluster, json!({"repository": dir})).await?;
+        let has_tried =
+            |state: &serde_json::Value| state["error"].is_string() || state["access"] == "writes";
+        let state = state_until(leader, "a first attempt", has_tried).await?;
+        ensure!(state["access"] == "writes", "{state}");
+        Ok(())
+    });
+}
+
+#[test]
 fn a_typo_in_the_members_file_costs_no_wal() {
     cluster_test("repository_typo", async {
         let cluster = backed_up(builder(1)?).await?;
