@@ -8,7 +8,7 @@
 
 use super::copy::path_option;
 use super::notes::{self, Note};
-use super::{Repository, blocking, read};
+use super::{Repository, blocking, permit, read};
 use crate::postgres::pgdata::{controldata, history};
 use crate::postgres::{PgContext, connect};
 use anyhow::{Context, Result, anyhow, bail, ensure};
@@ -432,6 +432,7 @@ impl<'a> Round<'a> {
         mut record: OwnerRecord,
     ) -> Result<Access> {
         let mut claim = self.note.claim.clone();
+        let replaces = !record.token.is_empty() && claim.token.as_ref() != Some(&record.token);
         record.token = claim.token.get_or_insert_with(random).clone();
         record.scope = self.note.scope.clone();
         claim.reads = None;
@@ -453,6 +454,9 @@ impl<'a> Round<'a> {
         }
         self.note_timelines(&mut record, primary, archive).await?;
         self.put(&record).await?;
+        if replaces {
+            tokio::time::sleep(permit::LIFETIME).await;
+        }
         tracing::info!(
             "this cluster now writes to the repository {}",
             self.repository.location

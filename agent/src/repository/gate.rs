@@ -1,12 +1,14 @@
 //! `garden-agent archive-push`: the `archive_command` that lets only the writing cluster reach pgBackRest.
 //!
-//! It reads the repository's record for every file. So a former writer stops with its next file, and a directory that
-//! is not mounted gets nothing. A file is discarded only if the agent has confirmed that another cluster writes, if
+//! It reads the repository's record before each file, or shortly before. So a former writer stops by the end of a
+//! take-over, and a directory that is not mounted gets nothing.
+//! A file is discarded only if the agent has confirmed that another cluster writes, if
 //! the server is a standby cluster's or a copy in another directory, or above `wal_limit`. In any doubt it fails, and PostgreSQL keeps the file.
 //!
 //! The worst case: a file that is in transit during a take-over still arrives, on the former writer's timeline.
 
 use super::copy::path_option;
+use super::permit::Permit;
 use super::run::{self, Call};
 use super::{home, notes, read};
 use anyhow::{Context, Result, bail};
@@ -70,6 +72,7 @@ fn push(args: &Args) -> Result<()> {
     {
         return Ok(());
     }
+    let permit = Permit::new(beside, &data_dir, &args.stanza, crate::clock::now());
     let note = notes::note(beside)?.filter(|note| note.scope == args.scope);
     let note = note
         .context("the agent has not confirmed the repository yet: see `gardenctl backup list`")?;
@@ -80,16 +83,26 @@ fn push(args: &Args) -> Result<()> {
     }
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let (runtime, cancel) = (runtime.enable_all().build()?, CancellationToken::new());
-    let mut call = Call::new(run::program(beside, &args.stanza), &[]);
+    let call = Call::new(run::program(beside, &args.stanza), &[]);
+    // A call that hangs must end, or PostgreSQL would never ask again, and `wal_limit` would not hold.
+    let store = || {
+        let mut call = call.with(&["archive-push"]);
+        call.tool = call
+            .tool
+            .arg(path_option("pg1-path", &data_dir))
+            .arg(&args.file);
+        runtime.block_on(call.text(&cancel)).map(drop)
+    };
+    if permit.is_granted() {
+        return store();
+    }
     let record = runtime.block_on(read::record(&call, &args.stanza, &cancel))?;
     let record = record.map(|(record, _)| record);
     let owner = record.as_ref().map_or("", |record| &record.token);
     match note.claim.standing(&args.scope, record.as_ref(), false) {
         Standing::Owner if note.claim.repository.is_some() => {
-            // A call that hangs must end, or PostgreSQL would never ask again, and `wal_limit` would not hold.
-            let tool = call.tool.arg(path_option("pg1-path", &data_dir));
-            call.tool = tool.arg("archive-push").arg(&args.file);
-            runtime.block_on(call.text(&cancel)).map(drop)
+            permit.grant();
+            store()
         }
         Standing::Reader if is_relayed => Ok(()),
         _ if notes::reader(beside)?.as_deref() == Some(owner) => Ok(()),

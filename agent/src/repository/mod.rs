@@ -15,6 +15,7 @@ mod copy;
 mod failure;
 pub mod gate;
 mod notes;
+mod permit;
 mod read;
 mod run;
 mod settings;
