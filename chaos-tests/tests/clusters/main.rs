@@ -24,6 +24,7 @@ mod one_primary;
 mod pages;
 mod patroni;
 mod pause;
+mod placement;
 mod poolers;
 mod procedures;
 mod quiet_lease;

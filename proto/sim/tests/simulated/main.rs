@@ -17,6 +17,7 @@ mod refusals;
 mod scenarios;
 mod settings;
 mod shutdowns;
+mod sites;
 mod slots;
 mod slow_host;
 mod unlisted;

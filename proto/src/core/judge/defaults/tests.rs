@@ -347,6 +347,20 @@ fn a_cluster_that_has_lost_its_standby_is_not_single() {
 }
 
 #[test]
+fn a_new_cluster_with_a_site_prefers_remote_standbys_unless_its_file_says_otherwise() {
+    let first = |dynamic: Value| {
+        let site = Some("east".into());
+        first_document(&Settings {
+            site,
+            ..settings(&dynamic)
+        })["synchronous_cross_site"]
+            .clone()
+    };
+    assert_eq!(first(json!({})), "prefer_remote");
+    assert_eq!(first(json!({"synchronous_cross_site": "any"})), "any");
+}
+
+#[test]
 fn a_new_cluster_gets_quorum_and_rewinds_unless_its_file_says_otherwise() {
     let first = |dynamic: Value, own: OwnChoices| {
         Value::Object(first_document(&Settings {

@@ -1,0 +1,4 @@
+//! Where the synchronous standbys and the leader are: `synchronous_cross_site`, and `switchover --preferred`.
+
+mod across_sites;
+mod preferred;

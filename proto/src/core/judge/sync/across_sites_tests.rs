@@ -1,0 +1,134 @@
+//! `synchronous_cross_site` in both modes. The primary `p` and `a` are in one site, `x` and `y` in another.
+
+use super::world::{World, world};
+use super::{SyncStep, SyncWait};
+use crate::core::judge::quorum::step_quorum;
+use crate::core::judge::sites::Sites;
+use crate::ids::MemberName;
+use serde_json::{Value, json};
+use std::time::Duration;
+
+fn both(setting: &str, strict: bool) -> [World; 2] {
+    let of = |mode: Value| {
+        let config = json!({"synchronous_mode": mode, "synchronous_mode_strict": strict, "synchronous_cross_site": setting});
+        let mut w = world(config, &["a", "x", "y"]);
+        for name in ["p", "a", "x", "y"] {
+            member(&mut w, name, json!({}));
+        }
+        w
+    };
+    [of(json!(true)), of(json!("quorum")).ruled_by(step_quorum)]
+}
+
+fn member(w: &mut World, name: &str, tags: Value) {
+    w.member(name, tags);
+    let entry = w.view.members.get_mut(&MemberName::from(name)).unwrap();
+    entry.record.api_url = Some("http://host/patroni".into());
+    entry.record.site = Some(if name < "x" { "east" } else { "west" }.into());
+}
+
+fn stays_at_home(w: &World) -> bool {
+    let sites = Sites::of(&w.view, &w.config, &"p".into()).unwrap();
+    sites.stay_at_home(&w.sample.synchronous_standby_names)
+}
+
+fn is_remote(w: &World) -> bool {
+    w.view.sync.is_active() && !w.view.sync.lists(&"a".into()) && !stays_at_home(w)
+}
+
+/// Runs to the end, and demands `holds` after every step.
+#[track_caller]
+fn run_while(w: &mut World, holds: impl Fn(&World) -> bool) {
+    for _ in 0..30 {
+        let step = w.step();
+        w.apply(&step);
+        assert!(holds(w), "{step:?}: {:?}, {}", w.view.sync, w.written);
+        w.flow();
+    }
+    assert!(matches!(w.step(), SyncStep::Settled | SyncStep::Wait(_)));
+}
+
+#[test]
+fn a_local_standby_fills_in_after_patience_and_leaves_without_emptying_the_key() {
+    for mut w in both("prefer_remote", false) {
+        w.run();
+        assert!(is_remote(&w));
+        w.lose("x");
+        w.lose("y");
+        w.pass(w.config.native.patience.duration() - Duration::from_millis(100));
+        assert!(matches!(w.step(), SyncStep::Wait(SyncWait::Return(_))));
+        w.pass(Duration::from_millis(100));
+        run_while(&mut w, |w| !w.written.is_empty());
+        assert_eq!(w.view.sync.standbys, ["a"]);
+        w.connect("y");
+        run_while(&mut w, |w| !w.view.sync.standbys.is_empty());
+        assert_eq!(w.view.sync.standbys, ["y"]);
+    }
+}
+
+#[test]
+fn a_remote_standby_that_shuts_down_or_cannot_lead_gives_way_at_once() {
+    for tags in [json!({"nosync": true}), json!({"nofailover": true})] {
+        for mut w in both("prefer_remote", true) {
+            w.run();
+            member(&mut w, "x", tags.clone());
+            member(&mut w, "y", tags.clone());
+            run_while(&mut w, |_| true);
+            assert_eq!(w.view.sync.standbys, ["a"]);
+        }
+    }
+}
+
+#[test]
+fn a_local_standby_makes_up_the_count() {
+    for mut w in both("prefer_remote", false) {
+        w.config.synchronous_node_count = 2;
+        w.lose("y");
+        w.run();
+        assert_eq!(w.view.sync.standbys, ["a", "x"]);
+        assert!(!stays_at_home(&w));
+    }
+}
+
+#[test]
+fn the_candidate_of_a_switchover_joins_while_commits_still_reach_the_other_site() {
+    for setting in ["prefer_remote", "remote_only"] {
+        for mut w in both(setting, true) {
+            w.run();
+            w.successor = Some("a".into());
+            run_while(&mut w, |w| !stays_at_home(w));
+            assert!(w.view.sync.lists(&"a".into()));
+            w.successor = None;
+            run_while(&mut w, |w| !stays_at_home(w));
+            assert!(is_remote(&w));
+        }
+    }
+}
+
+#[test]
+fn strict_remote_only_blocks_a_key_of_local_standbys_until_a_remote_one_streams() {
+    for mut w in both("remote_only", true) {
+        w.key(&["a"], 0);
+        w.names("a");
+        w.lose("x");
+        w.lose("y");
+        let is_safe = |w: &World| !stays_at_home(w) && !w.view.sync.standbys.is_empty();
+        run_while(&mut w, is_safe);
+        w.connect("x");
+        run_while(&mut w, |w| !stays_at_home(w));
+        assert_eq!(w.view.sync.standbys, ["x"]);
+    }
+}
+
+#[test]
+fn without_strict_mode_remote_only_commits_alone_rather_than_with_a_local_standby() {
+    for mut w in both("remote_only", false) {
+        w.run();
+        w.lose("x");
+        w.lose("y");
+        w.step();
+        w.pass(w.config.timing.ttl());
+        w.run();
+        assert_eq!(w.written, "");
+    }
+}
