@@ -267,6 +267,29 @@ fn a_synchronous_standby_is_replaced_before_it_restarts() {
 }
 
 #[test]
+fn the_only_remote_standby_makes_way_for_a_copy_if_a_local_one_may_fill_in() {
+    use proto::config::CrossSite::{PreferRemote, RemoteOnly};
+    for (setting, makes_way) in [(PreferRemote, true), (RemoteOnly, false)] {
+        for mode in [json!(true), json!("quorum")] {
+            let standby = synchronous(mode, "node2").with(|scene| {
+                scene.s.cluster.synchronous_cross_site = setting;
+                scene.s.site = Some("west".into());
+                for (key, value) in &mut scene.keys {
+                    if let Some(name) = key.strip_prefix("members/") {
+                        let mut record: Value = serde_json::from_str(value).unwrap();
+                        record["site"] = json!(if name == "node2" { "west" } else { "east" });
+                        *value = record.to_string();
+                    }
+                }
+            });
+            let actions = format!("{:?}", standby.decide().0.actions);
+            assert_eq!(actions.contains("while commits need it"), !makes_way);
+            assert!(standby.job().1.is_none());
+        }
+    }
+}
+
+#[test]
 fn a_copy_is_cancelled_when_the_other_standby_is_lost() {
     let mut standby = synchronous(json!("quorum"), "node3");
     standby.o.job = standby.job().1.map(|job| RunningJob {

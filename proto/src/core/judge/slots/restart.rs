@@ -6,6 +6,7 @@
 use super::SlotInput;
 use crate::config::{SyncMode, Tags};
 use crate::core::judge::cascade;
+use crate::core::judge::sites::Sites;
 use crate::core::judge::standby_names::parse_names;
 use crate::dcs::MemberRecord;
 use crate::ids::MemberName;
@@ -48,16 +49,20 @@ pub fn absence(input: &SlotInput<'_>) -> Absence {
         };
     }
     let may_confirm = |tags: &Tags| !tags.nosync() && !tags.nofailover();
+    let sites = (view.leader_name()).and_then(|leader| Sites::of(view, config, leader));
+    let only = sites.filter(Sites::is_remote_only);
     let able: Vec<&MemberName> = others
+        .filter(|(name, _)| only.is_none_or(|sites| sites.is_remote(name.as_str())))
         .filter(|(_, entry)| may_confirm(&Tags(entry.record.tags.clone())))
         .map(|(name, _)| name)
         .collect();
     let is_covered = able.iter().any(|name| view.sync.lists(name));
     let is_wanted =
         config.synchronous_node_count > 0 && may_confirm(input.tags) && is_direct(me, input.tags);
+    let has_spares = config.synchronous_mode == SyncMode::On || sites.is_some();
     if !view.sync.lists(me) && (is_covered || !is_wanted) {
         Absence::Harmless
-    } else if is_covered || (config.synchronous_mode == SyncMode::On && !able.is_empty()) {
+    } else if is_covered || (has_spares && !able.is_empty()) {
         Absence::Replaceable
     } else {
         Absence::Harmful
