@@ -134,7 +134,8 @@ fn request(args: &Args, config: &AgentConfig, target: Target, work: &Path) -> Re
     Ok(Request {
         target,
         accept_short: args.accept_short,
-        purpose: match args.bootstrap {
+        // On the original's host, the original paths of the tablespaces are in use.
+        purpose: match args.bootstrap && !args.staging {
             true => Purpose::Cluster,
             false => Purpose::Copy,
         },

@@ -53,7 +53,7 @@ impl Target {
 /// What the data is for. That decides where its tablespaces go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// It stays beside a cluster. Tablespaces go below `DIR.tablespaces`.
+    /// It may stay beside the original cluster. Tablespaces go below `DIR.tablespaces`.
     Copy,
     /// It may be renamed to a member's data directory, so it must have no tablespaces.
     Replacement,

@@ -33,7 +33,7 @@ const EACH_DATABASE: &str = "DO $$ DECLARE mapping record; BEGIN
     END $$";
 
 /// The planner's statistics quote values, and `ANALYZE` keeps those of a table that has become empty.
-const STATISTICS: &str = "DELETE FROM pg_statistic; DELETE FROM pg_statistic_ext_data; ANALYZE";
+const STATISTICS: &str = "DELETE FROM pg_statistic; DELETE FROM pg_statistic_ext_data";
 
 const PREPARED: &str =
     "SELECT database::text, format('ROLLBACK PREPARED %L', gid) FROM pg_prepared_xacts";
@@ -102,6 +102,8 @@ pub async fn detach(server: &Private, after: Option<&Path>) -> Result<()> {
         let done = programs.run(psql).await;
         done.with_context(|| format!("{} has failed, or has not committed", script.display()))?;
         in_each_database(server, STATISTICS).await?;
+        // Only as a statement of its own does it commit after each table, and so release its locks.
+        in_each_database(server, "ANALYZE").await?;
     }
     let mut lines = String::from("timescaledb.max_background_workers = 0\n");
     for row in client.query(KEPT, &[]).await? {

@@ -1,15 +1,23 @@
 //! Renames the data directory of a failed or superseded bootstrap to `DATA_DIR.failed`, for
 //! inspection. Only the latest such directory is kept, because a service manager may restart the
-//! agent repeatedly.
+//! agent repeatedly. That of a staging cluster is removed instead, because it may not be masked yet.
 
 use crate::postgres::jobs::stop::{self, Stop};
 use crate::postgres::jobs::wipe;
 use crate::postgres::pgdata;
 use crate::postgres::shared::{JobCx, JobError};
+use garden_config::layout::with_suffix;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use proto::core::seen::{DataDir, LeftoverKind};
 use std::fs;
 use std::io;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// How often the server of a killed recovery is signalled, and the pause after each signal.
+const QUITS: (u32, Duration) = (600, Duration::from_millis(100));
 
 /// Stops PostgreSQL and renames the data directory. Its external WAL directory and tablespaces are renamed too, because
 /// the next attempt needs their paths.
@@ -25,6 +33,44 @@ pub(super) async fn set_aside(job: &JobCx, dir: &Path) -> Result<(), JobError> {
         tracing::error!(path = %path.display(), "the data directory of the failed bootstrap was moved aside");
     }
     Ok(())
+}
+
+/// Removes the unfinished data of a staging cluster. A recovery that was killed has left its server and its files.
+pub(super) async fn discard(job: &JobCx, dir: &Path) -> Result<(), JobError> {
+    let job = JobCx {
+        cancel: tokio_util::sync::CancellationToken::new(),
+        ..job.clone()
+    };
+    stop::halt(&job, &Stop::immediate()).await?;
+    let dir = dir.to_owned();
+    job.blocking(move || remove_staging(&dir)).await
+}
+
+fn remove_staging(dir: &Path) -> io::Result<()> {
+    let found = pgdata::look(dir);
+    if found == DataDir::Empty || found.replaced() {
+        return Ok(());
+    }
+    pgdata::mark_unfinished(dir, &LeftoverKind::Bootstrap.text("that failed"))?;
+    for _ in 0..QUITS.0 {
+        let Some(pid) = pgdata::running_postmaster(dir) else {
+            break;
+        };
+        // An error means that the process has just ended.
+        let _ = kill(Pid::from_raw(pid), Signal::SIGQUIT);
+        std::thread::sleep(QUITS.1);
+    }
+    // A recovery makes this directory read-only. The removal reports a failure.
+    let _ = fs::set_permissions(dir.join("pg_tblspc"), fs::Permissions::from_mode(0o700));
+    match fs::remove_dir_all(with_suffix(dir, "tablespaces")) {
+        Err(err) if err.kind() != io::ErrorKind::NotFound => return Err(err),
+        _ => {}
+    }
+    for link in links(dir) {
+        fs::remove_file(link)?;
+    }
+    wipe::empty(&wipe::plan(dir, true).map_err(io::Error::other)?)?;
+    pgdata::outside::remove(dir)
 }
 
 fn move_aside(dir: &Path) -> io::Result<Option<PathBuf>> {

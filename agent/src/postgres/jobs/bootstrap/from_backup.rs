@@ -28,6 +28,11 @@ pub(super) fn recover(method: &CustomMethod, dir: &Path) -> Tool {
     tool.envs(variables.map(|(name, value)| (name.into(), value.into())))
 }
 
+/// Whether the method makes a staging cluster.
+pub(super) fn is_staging(method: &CustomMethod) -> bool {
+    method.recovers && method.command.iter().any(|word| word == "--staging")
+}
+
 /// Where `fetch-wal` keeps the archive's last error.
 fn work(job: &JobCx) -> PathBuf {
     beside(&job.ctx().data_dir(), "bootstrap")

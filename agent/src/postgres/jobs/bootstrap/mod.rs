@@ -55,8 +55,12 @@ pub(crate) async fn run(job: &JobCx) -> Result<JobEnd, JobError> {
             unread.join("; ")
         )));
     }
+    let is_staging = bootstrap.method.iter().any(from_backup::is_staging);
     match pgdata::inspect(job.ctx()).await {
         DataDir::Empty => {}
+        found if is_staging && found.never_presented() => {
+            aside::discard(job, &config.postgresql.data_dir).await?;
+        }
         DataDir::Unfinished(_) => {
             super::wipe::data_dir(job, &Upstream::None, By::Agent).await?;
             if bootstrap.method.is_some() {
@@ -79,6 +83,12 @@ pub(crate) async fn run(job: &JobCx) -> Result<JobEnd, JobError> {
     .await?;
     match create(job, &config, bootstrap).await {
         Ok(()) => Ok(JobEnd::Done),
+        Err(err) if is_staging => {
+            if let Err(left) = aside::discard(job, &config.postgresql.data_dir).await {
+                tracing::error!(err = %left, "the data of the failed bootstrap, which may not be masked, cannot be removed");
+            }
+            Err(err)
+        }
         Err(err) => {
             if let Err(aside) = set_aside(job, &config.postgresql.data_dir).await {
                 tracing::error!(err = %aside, "the data directory of the failed bootstrap cannot be moved aside");

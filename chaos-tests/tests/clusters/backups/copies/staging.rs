@@ -32,7 +32,15 @@ struct Staging<'a> {
     port: u16,
 }
 
-impl Staging<'_> {
+impl<'a> Staging<'a> {
+    fn beside(cluster: &'a Cluster, dir: &Path) -> Self {
+        Self {
+            cluster,
+            dir: dir.to_owned(),
+            port: cluster.ports().postgres + 1,
+        }
+    }
+
     /// The command, with the etcd of production.
     fn command(&self, file: &str, more: &str) -> Result<String> {
         let (cluster, ports) = (self.cluster, self.cluster.ports());
@@ -158,12 +166,7 @@ fn a_staging_cluster_has_the_rows_and_nothing_else_of_production() {
             cluster.ctl_ok(&["show-config"]).await?,
         );
 
-        let port = cluster.ports().postgres + 1;
-        let staging = Staging {
-            cluster: &cluster,
-            dir: dir.clone(),
-            port,
-        };
+        let staging = Staging::beside(&cluster, &dir);
         check_refusals(&staging)?;
         std::fs::write(dir.join("mask.sql"), "UPDATE orders SET name = 'masked'")?;
         let command = staging.command("staging.yml", "--data-dir data --after mask.sql")?;
@@ -194,5 +197,73 @@ fn a_staging_cluster_has_the_rows_and_nothing_else_of_production() {
         ensure!(cluster.ctl_ok(&["show-config"]).await? == settings);
         std::fs::remove_file(dir.join("refused.yml"))?;
         staging.refuses("--data-dir second", "another --name")
+    });
+}
+
+/// Production's tablespace is empty at the time of the copy, as on a member that is being rebuilt.
+#[test]
+fn staging_stays_out_of_the_original_tablespaces_and_leaves_nothing_without_a_mask() {
+    cluster_test("copy_staging_tablespace", async {
+        let cluster = backed_up(builder(1)?).await?;
+        let (leader, dir) = (whole(&cluster).await?, new_directory(&cluster, "staging")?);
+        let place = new_directory(&cluster, "fast")?;
+        let past = format!(
+            "CREATE TABLESPACE fast LOCATION '{}'; CREATE TABLE orders TABLESPACE fast AS SELECT 'secret' AS name",
+            place.display()
+        );
+        run_in(&cluster, leader, "postgres", past)?;
+        back_up_again(&cluster).await?;
+        leader.stop_agent()?;
+        shell(leader, &format!("rm -r {}/*", place.display()))?;
+        let staging = Staging::beside(&cluster, &dir);
+        let has_no_data = || {
+            let left = [files(&place), files(&dir)].concat();
+            let is_data = |path: &&PathBuf| {
+                path.ends_with("pg_control") || path.to_string_lossy().contains("/PG_1")
+            };
+            let found = left.iter().find(is_data);
+            found.map_or(Ok(()), |path| Err(format!("{} is left", path.display())))
+        };
+        std::fs::write(dir.join("mask.sql"), "SELECT 1/0")?;
+        staging.refuses("--data-dir bad --name bad --after mask.sql", "by zero")?;
+        has_no_data().map_err(anyhow::Error::msg)?;
+
+        let stops = format!(
+            "\\! kill $(cat {}/pid)\nSELECT pg_sleep(600)",
+            dir.display()
+        );
+        std::fs::write(dir.join("mask.sql"), stops)?;
+        let command = staging.command("staging.yml", "--data-dir data --after mask.sql")?;
+        let command = command.replace(" && ", " && echo $$ >pid && exec ");
+        let stopped = format!("{:?}", shell(leader, &command));
+        has_no_data().map_err(|left| anyhow::anyhow!("{left}: {stopped}"))?;
+
+        std::fs::write(dir.join("mask.sql"), "UPDATE orders SET name = 'masked'")?;
+        let (agent, at) = (cluster.binaries().agent.display(), dir.display());
+        shell(
+            leader,
+            &format!("cd {at}; ({agent} staging.yml >log 2>&1 &)"),
+        )?;
+        let password = staging.password().await?;
+        ensure!(staging.sql(("postgres", &password), "TABLE orders")? == "masked");
+        ensure!(files(&place).is_empty(), "staging uses production's path");
+        Ok(())
+    });
+}
+
+#[test]
+fn staging_has_more_tables_than_one_transaction_can_lock() {
+    cluster_test("copy_staging_tables", async {
+        let cluster = backed_up(builder(1)?).await?;
+        let (leader, dir) = (whole(&cluster).await?, new_directory(&cluster, "staging")?);
+        let past = "ALTER SYSTEM SET max_locks_per_transaction = 10; ALTER SYSTEM SET max_connections = 15;
+            SELECT format('CREATE TABLE t%s (n int)', n) FROM generate_series(1, 4000) n \\gexec";
+        run_in(&cluster, leader, "postgres", past)?;
+        back_up_again(&cluster).await?;
+        let staging = Staging::beside(&cluster, &dir);
+        std::fs::write(dir.join("mask.sql"), "SELECT 1")?;
+        let command = staging.command("staging.yml", "--data-dir data --after mask.sql")?;
+        shell(leader, &format!("({command} >log 2>&1 &)"))?;
+        staging.password().await.map(drop)
     });
 }
