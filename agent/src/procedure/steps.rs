@@ -63,11 +63,17 @@ pub(super) async fn carry_out(programs: &Programs, order: &Order) -> Result<Repo
         (_, Step::Archive) => {
             let position = restore::written(programs).await.ok();
             let timeline = archive::catch_up(programs).await?;
+            let mut notes = Vec::new();
             if let (Some(timeline), Goal::Restore(_)) = (timeline, procedure.goal) {
-                archive::await_former_leaders(programs, timeline).await?;
+                match archive::await_former_leaders(programs, timeline).await {
+                    // The gap may lie before the backup. A recovery that must reach `position` shows that.
+                    Err(gap) if position.is_some() => notes.push(format!("{gap:#}")),
+                    awaited => awaited?,
+                }
             }
             return Ok(Report {
                 position,
+                notes,
                 ..Report::default()
             });
         }

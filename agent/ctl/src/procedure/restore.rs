@@ -15,7 +15,7 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use proto::config::ClusterConfig;
 use proto::ids::MemberName;
-use proto::procedure::{Goal, LATEST, Procedure, Recovery, Step};
+use proto::procedure::{Goal, LATEST, Procedure, Recovery, Report, Step};
 use proto::wal::{Lsn, Timeline};
 
 /// `restore`.
@@ -177,8 +177,8 @@ fn about_commits(config: &ClusterConfig) -> Option<String> {
 }
 
 /// Only a primary archives its current segment, so a failover in progress is awaited. At worst, the restore of a
-/// cluster that has data but gets no primary begins `ttl` later. Returns the position that is archived.
-async fn archive_latest_wal(run: &Run<'_>) -> CtlResult<Option<Lsn>> {
+/// cluster that has data but gets no primary begins `ttl` later. Returns `None` if no member has data.
+async fn archive_latest_wal(run: &Run<'_>) -> CtlResult<Option<Report>> {
     let limit = run.cluster.config.timing.ttl();
     let settled = |now: &Cluster| match primary(now) {
         None => (now.facts().are_all_empty()).then_some(None),
@@ -188,9 +188,38 @@ async fn archive_latest_wal(run: &Run<'_>) -> CtlResult<Option<Lsn>> {
         .until(&run.procedure.origin, "lead", limit, settled)
         .await?
     {
-        Some(leader) => Ok(run.agents.ask(&leader, Step::Archive).await?.position),
-        None => says("no member has data", "restore what the archive has"),
+        Some(leader) => Ok(Some(run.agents.ask(&leader, Step::Archive).await?)),
+        None => Ok(None),
     }
+}
+
+/// The position that the archive has now, if that is known. `--to latest` gives up no commit that a member still has,
+/// unless the operator accepts that.
+async fn archived_position(run: &Run<'_>, args: &Restore) -> CtlResult<Option<Lsn>> {
+    let needs_all = run.procedure.goal == Goal::Restore(LATEST)
+        && args.timeline.is_none()
+        && !args.accept_short;
+    let (position, doubts) = match archive_latest_wal(run).await {
+        Ok(Some(report)) => (
+            report.position.or(run.cluster.view.status.optime),
+            report.notes,
+        ),
+        Ok(None) => (None, vec!["no member has data".to_owned()]),
+        Err(err) if needs_all => {
+            return says(
+                format!(
+                    "the latest WAL cannot be archived, so the restore could give up commits that the members still have: {}",
+                    chain(&err)
+                ),
+                "correct the cause, or add --accept-short to restore only what is archived",
+            );
+        }
+        Err(err) => (None, vec![chain(&err)]),
+    };
+    for why in doubts {
+        say!("The archive may lack the latest WAL: {why}.");
+    }
+    Ok(position)
 }
 
 async fn forward(run: &mut Run<'_>, args: &Restore) -> CtlResult<()> {
@@ -216,16 +245,10 @@ async fn prepare(run: &mut Run<'_>, args: &Restore) -> CtlResult<()> {
     let mut begun = run.agents.each(Step::Begin, None).await;
     begun.remove(&origin).transpose()?;
     let published = run.cluster.view.status.optime;
-    let archived = archive_latest_wal(run).await;
-    if let Err(err) = &archived {
-        say!("The archive may lack the latest WAL: {}.", chain(err));
-    }
+    let archived = archived_position(run, args).await?;
     say!("Restoring a copy on {origin}.");
     let options = Recovery {
-        must_reach: archived
-            .as_ref()
-            .ok()
-            .and_then(|position| position.or(published)),
+        must_reach: archived,
         ..options(args)
     };
     let copy = run.agents.ask(&origin, Step::Recover(options)).await?;
@@ -234,9 +257,9 @@ async fn prepare(run: &mut Run<'_>, args: &Restore) -> CtlResult<()> {
         copy.seconds
     );
     copy.notes.iter().for_each(|note| say!("  {note}"));
-    if let (Goal::Restore(LATEST), Err(_), None, Some(end), Some(published)) = (
+    if let (Goal::Restore(LATEST), None, None, Some(end), Some(published)) = (
         run.procedure.goal,
-        &archived,
+        archived,
         args.timeline,
         copy.position,
         published,

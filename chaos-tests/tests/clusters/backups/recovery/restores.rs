@@ -167,6 +167,31 @@ fn a_gap_is_refused_with_the_last_time_until_it_is_accepted() {
     });
 }
 
+#[test]
+fn the_latest_commits_are_given_up_only_on_request() {
+    cluster_test("restore_unarchived", async {
+        let cluster = start(Setup::Owner, 1).await?;
+        let leader = whole(&cluster).await?;
+        order(leader, 1).await?;
+        archive(leader).await?;
+        leader
+            .sql("ALTER SYSTEM SET archive_command = 'false'")
+            .await?;
+        leader.sql("SELECT pg_reload_conf()").await?;
+        leader.sql_until("SHOW archive_command", "false").await?;
+        order(leader, 2).await?;
+        let args = ["restore", "--to", "latest", "--force"];
+        refused(&cluster, &args, "add --accept-short").await?;
+        ensure!(leader.sql(ROWS).await? == "1,2");
+        shows(&cluster, &["latest", "--accept-short"], "1").await?;
+
+        leader.sql("ALTER SYSTEM RESET archive_command").await?;
+        leader.sql("SELECT pg_reload_conf()").await?;
+        archive(leader).await?;
+        restore(&cluster, "latest", "1,2").await
+    });
+}
+
 mod quick {
     use super::*;
 
