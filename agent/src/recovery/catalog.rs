@@ -1,14 +1,15 @@
 //! Chooses a backup from the repository's catalog before anything changes, and restores its files.
 
-use super::{Programs, Purpose, Request, files, fits, tablespaces};
+use super::{Programs, Purpose, Request, files, fits, systems, tablespaces};
 use crate::postgres::pgdata::controldata;
 use crate::postgres::pgdata::wal_end::segment;
 use crate::repository::{Progress, Repository};
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use garden_report::backup::Backup;
-use garden_report::backup::catalog::ArchivedTimeline;
+use garden_report::backup::catalog::{ArchivedTimeline, Catalog};
 use garden_report::backup::choice::{Archive, Base, Branch, Plan, Refusal, choose};
 use jiff::Timestamp;
+use proto::ids::SystemId;
 use proto::time::WallTime;
 use proto::wal::{Lsn, Timeline};
 
@@ -86,28 +87,11 @@ async fn read(programs: &Programs, repository: &Repository, request: &Request) -
         repository.location(),
         repository.stanza()
     );
-    // Without a cluster, the target may lie before a major upgrade.
-    let target = request.target.time();
-    let mut earlier = catalog
-        .backups
-        .iter()
-        .rev()
-        .filter(|backup| target >= Some(time(backup.stop)));
-    let of_target = earlier.next().map(|backup| backup.system);
-    let current = catalog.current().map(|database| database.system);
-    let system = request
-        .system()
-        .or(of_target)
-        .or(current)
-        .context(Refusal::Empty)?;
-    ensure!(
-        catalog.knows(system),
-        "the repository belongs to another cluster: it has nothing of the system identifier {system}"
-    );
-    let (timelines, owner) = tokio::try_join!(
-        repository.timelines_in(&catalog, system, cancel),
+    let (chosen, owner) = tokio::try_join!(
+        system(programs, repository, request, &catalog),
         repository.owner(cancel)
     )?;
+    let (system, timelines) = chosen;
     let backups = Vec::from_iter(
         catalog
             .backups
@@ -128,6 +112,59 @@ async fn read(programs: &Programs, repository: &Repository, request: &Request) -
         timelines,
         led,
     })
+}
+
+/// The database system to recover, with its archive. Fails if only another one has a backup from before the target.
+async fn system(
+    programs: &Programs,
+    repository: &Repository,
+    request: &Request,
+    catalog: &Catalog,
+) -> Result<(SystemId, Vec<ArchivedTimeline>)> {
+    let archive = |system| repository.timelines_in(catalog, system, &programs.cancel);
+    let target = request.target.time();
+    let until = WallTime(target.map_or(i64::MAX, Timestamp::as_millisecond));
+    let earlier = || catalog.backups.iter().filter(|backup| backup.stop <= until);
+    let last = earlier().next_back();
+    let mut archives = Vec::new();
+    if let Some(last) = last.filter(|_| request.system().is_none() && target.is_some()) {
+        let databases = catalog.databases.iter().map(|database| database.system);
+        for system in databases.skip_while(|system| *system != last.system) {
+            if archives.iter().all(|(known, _)| *known != system) {
+                archives.push((system, archive(system).await?));
+            }
+        }
+    }
+    let then = systems::in_use(&archives, last.map(|backup| backup.system), until);
+    let oldest = catalog.backups.first().filter(|_| last.is_none());
+    let system = (request.system().or(then))
+        .or(oldest.map(|backup| backup.system))
+        .or(catalog.current().map(|database| database.system))
+        .context(Refusal::Empty)?;
+    let mut databases = catalog.databases.iter();
+    let Some(database) = databases.find(|database| database.system == system) else {
+        bail!(
+            "the repository belongs to another cluster: it has nothing of the system identifier {system}"
+        );
+    };
+    if let Some(other) = last.filter(|_| earlier().all(|backup| backup.system != system)) {
+        let timelines = archive(other.system).await?;
+        let is_reachable = systems::in_use(&[(other.system, timelines.clone())], None, until);
+        let is_reachable = is_reachable.is_some() && request.system().is_some();
+        let end = systems::left_at(&timelines, until).filter(|_| !is_reachable);
+        bail!(
+            "a major upgrade has changed the cluster to PostgreSQL {new}, of which there is no backup from before the target. \
+             For the data of PostgreSQL {old}, without any commit of version {new}, set postgresql.bin_dir to the programs of \
+             version {old}, and run `garden-agent recover --to {to} --accept-short --into DIR`",
+            new = database.version,
+            old = other.version,
+            to = end.map(time).or(target).unwrap_or(time(other.stop)),
+        );
+    }
+    match archives.into_iter().find(|(known, _)| *known == system) {
+        Some(read) => Ok(read),
+        None => Ok((system, archive(system).await?)),
+    }
 }
 
 fn time(wall: WallTime) -> Timestamp {

@@ -23,6 +23,7 @@ mod programs;
 mod replay;
 mod request;
 pub mod staging;
+mod systems;
 mod tablespaces;
 
 pub use check::check;

@@ -3,6 +3,7 @@
 mod bootstrap;
 mod directory;
 mod restores;
+mod upgrades;
 
 use anyhow::{Result, ensure};
 use chaos_tests::procedures::{restorable, shell, whole};
