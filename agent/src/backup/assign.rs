@@ -13,7 +13,7 @@ use std::time::Duration;
 /// How long a member has to start. An agent of version 0.5.0 never does.
 const START_LIMIT: Duration = Duration::from_secs(30);
 
-/// A trial that takes longer is taken to hang.
+/// A trial that shows the same activity for longer is taken to hang. Reading one table is one activity.
 const WORK_LIMIT: Duration = Duration::from_secs(48 * 3600);
 
 /// Timeout of the request for a member's progress.
@@ -28,6 +28,21 @@ pub(super) struct Director {
     stage: Option<(TrialOrder, MonoTime)>,
     /// What the assigned member has last reported.
     progress: Option<Running>,
+    /// The last known activity of the trial, and since when it has been so.
+    activity: Option<(String, MonoTime)>,
+}
+
+impl Director {
+    /// For how long the trial has not moved on. `own` is its activity if it runs on this member.
+    fn stalled(&mut self, own: Option<String>, now: MonoTime) -> Duration {
+        let reported = own.or_else(|| Some(self.progress.as_ref()?.activity.clone()));
+        if let Some(text) = reported {
+            self.activity.take_if(|(seen, _)| *seen != text);
+            self.activity.get_or_insert((text, now));
+        }
+        let since = self.activity.as_ref().map(|(_, since)| now.since(*since));
+        since.unwrap_or(Duration::MAX)
+    }
 }
 
 /// When the first trial of a primary without a repository is due.
@@ -147,18 +162,21 @@ impl Service {
         assigned: &Assignment,
         waited: Duration,
     ) {
+        let is_own = assigned.member == self.status.settings.me;
+        let stalled = self.director.stalled(self.runner.activity(), clock::now());
         let why = match view.member(&assigned.member) {
             None => Decline::Interrupted,
-            Some(_) if assigned.started.is_none() && waited >= START_LIMIT => {
+            // This agent starts as soon as it has removed an earlier copy.
+            Some(_) if assigned.started.is_none() && waited >= START_LIMIT && !is_own => {
                 Decline::Unable("its agent has not started the trial".into())
             }
-            Some(_) if waited >= WORK_LIMIT => {
-                let why = format!("the trial has not ended within {}", human(WORK_LIMIT));
+            Some(_) if waited.min(stalled) >= WORK_LIMIT => {
+                let why = format!("the trial has made no progress for {}", human(WORK_LIMIT));
                 let last = (assigned.member.clone(), Decline::Unable(why));
                 return self.give_up(order, Some(last)).await;
             }
             Some(member) => {
-                if assigned.started.is_some() && assigned.member != self.status.settings.me {
+                if assigned.started.is_some() && !is_own {
                     let url = member.api_url.as_deref().unwrap_or_default();
                     let document = self.peers.document(url, "backup", ASK_LIMIT).await;
                     let state = document.and_then(|found| State::deserialize(found).ok());
@@ -188,5 +206,22 @@ impl Service {
             done_bytes: 0,
             total_bytes: None,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_trial_that_does_not_move_on_is_stalled() {
+        let (mut director, start) = (Director::default(), clock::now());
+        let mut on_day = |day: u64, activity: Option<&str>| {
+            let now = start + Duration::from_secs(day * 86_400);
+            director.stalled(activity.map(str::to_owned), now) >= WORK_LIMIT
+        };
+        assert!(!on_day(0, Some("reading a")) && !on_day(3, Some("reading b")));
+        // A member that does not respond for a moment has not moved on.
+        assert!(!on_day(4, None) && on_day(5, Some("reading b")));
     }
 }

@@ -93,7 +93,10 @@ async fn prove(programs: &Programs, view: &ClusterView, assigned: &Assignment) -
     }
     let dir = home.join("data");
     let main_file = pgdata::main_file(&config.postgresql);
-    let request = Request::new(source, history, dir.clone(), home, main_file);
+    let request = Request {
+        is_bounded: true,
+        ..Request::new(source, history, dir.clone(), home, main_file)
+    };
     let recovered = recovery::recover(programs, request).await?;
     recovery::guarded(&dir, recovery::check(&recovered)).await?;
     Ok(Proved {

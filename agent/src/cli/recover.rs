@@ -163,10 +163,8 @@ fn repository(args: &Args, config: &AgentConfig, work: &Path) -> Result<Reposito
 /// Runs the recovery with lines of progress. A signal cancels it, which removes the copy.
 async fn supervised(args: &Args, config: AgentConfig, request: Request) -> Result<()> {
     let (config, cluster) = (Arc::new(config), Arc::default());
-    let programs = Programs::new(PgContext::new(
-        watch::channel(config).1,
-        watch::channel(cluster).1,
-    ));
+    let ctx = PgContext::new(watch::channel(config).1, watch::channel(cluster).1);
+    let programs = Programs::new(ctx.patient());
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let (mut activity, mut tick) = (

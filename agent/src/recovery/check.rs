@@ -12,6 +12,13 @@ const SESSION: &str = "SET role = none; SET search_path = pg_catalog, pg_temp; S
 const TABLES: &str = "SELECT oid::regclass::text FROM pg_class
     WHERE relkind IN ('r', 'm') AND relispopulated AND relpersistence <> 't' AND oid >= 16384 ORDER BY oid";
 
+/// The expressions that read all columns of a table. A text cannot exceed 1 GB, so each value of variable length is
+/// converted by itself, and a large one is only fetched and decompressed. `ROW` does that, and avoids the owner's casts.
+const READERS: &str = "SELECT concat('count(ROW(', string_agg(format('t.%I', attname), ', ') FILTER (WHERE attlen <> -1), ')::text)',
+        string_agg(format(', count(CASE WHEN pg_column_size(t.%1$I) < 262144 THEN octet_length(ROW(t.%1$I)::text) \
+            ELSE pg_column_size(ROW(t.%1$I)) END)', attname), '') FILTER (WHERE attlen = -1))
+    FROM pg_attribute WHERE attrelid = $1::text::regclass AND attnum > 0 AND NOT attisdropped AND attgenerated <> 'v'";
+
 /// What [`check`] has covered.
 pub struct Checked {
     /// The databases whose tables were read.
@@ -53,7 +60,7 @@ pub async fn check(recovered: &Recovered) -> Result<Checked> {
     })
 }
 
-/// The server converts each row to text, which fetches its large values. No row reaches the agent.
+/// No row reaches the agent.
 async fn read(copy: &Private, database: &str) -> Result<usize> {
     let client = copy.connect(&copy.superuser(), database).await?;
     client.batch_execute(SESSION).await?;
@@ -61,7 +68,8 @@ async fn read(copy: &Private, database: &str) -> Result<usize> {
     for table in tables.iter().map(String::as_str).chain(["pg_largeobject"]) {
         copy.programs
             .doing(format!("reading {table} in {database}"));
-        let query = format!("SELECT sum(octet_length(ROW(t.*)::text)) FROM ONLY {table} t");
+        let readers: String = client.query_one(READERS, &[&table]).await?.try_get(0)?;
+        let query = format!("SELECT {readers} FROM ONLY {table} t");
         let read = client.batch_execute(&query).await;
         read.with_context(|| format!("table {table}"))?;
     }

@@ -72,11 +72,19 @@ pub async fn databases(
     client: &Client,
 ) -> Result<()> {
     let mut broken = texts(client, REMOVED).await?;
+    let invalid = texts(client, INVALID).await?;
+    // The running server may be too busy to respond, so it is asked only if that matters.
+    if broken.is_empty() && invalid.is_empty() {
+        return Ok(());
+    }
     // A database that is invalid in the running cluster, too, must not prevent every restore.
     if let Ok(running) = connect::superuser_to(&programs.ctx, None, "garden-agent procedure").await
     {
+        running
+            .batch_execute("SET statement_timeout = '2min'")
+            .await?;
         let known = texts(&running, INVALID).await?;
-        broken.extend(texts(client, INVALID).await?);
+        broken.extend(invalid);
         broken.retain(|name| !known.contains(name));
     }
     let Some(name) = broken.first() else {

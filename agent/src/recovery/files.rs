@@ -1,12 +1,14 @@
 //! Prepares restored files for their recovery.
 
-use super::{Private, Programs, Request, create_private, remove, tablespaces};
+use super::{History, Private, Programs, Request, create_private, remove, tablespaces};
 use crate::postgres::conf::escape;
 use crate::postgres::fetch_wal;
+use crate::postgres::pgdata::wal_end::segment;
 use crate::postgres::pgdata::{self, controldata, history, own_files};
 use anyhow::{Result, ensure};
 use garden_report::backup::choice::Plan;
 use jiff::Timestamp;
+use proto::wal::Lsn;
 use std::fmt::Write;
 use std::fs;
 use std::path::Path;
@@ -86,7 +88,8 @@ pub(super) async fn configured(
             plan.history.timeline.to_string()
         }
     };
-    let command = escape(&fetch_wal::patient(command, &request.work));
+    let bound = bound(&copy, request, plan).await?;
+    let command = escape(&(bound + &fetch_wal::patient(command, &request.work)));
     let mut lines =
         format!("restore_command = '{command}'\nrecovery_target_timeline = '{timeline}'\n");
     if !request.config_file.exists() {
@@ -100,6 +103,25 @@ pub(super) async fn configured(
     }
     pgdata::write_durably(&dir.join("recovery.signal"), b"", pgdata::file_mode(dir))?;
     copy.with_defaults(&lines)
+}
+
+/// The beginning of a `restore_command` for which the archive ends soon after the WAL that the recovery must reach.
+async fn bound(copy: &Private, request: &Request, plan: &Plan) -> Result<String> {
+    /// The record at that position may continue in the next segments, in bytes.
+    const MARGIN: u64 = 64 << 20;
+    let end = match request.history {
+        History::Own { must_reach, .. } if request.is_bounded => must_reach.max(plan.archived),
+        _ => None,
+    };
+    let Some(end) = end else {
+        return Ok(String::new());
+    };
+    let size = controldata::read_all(&copy.programs.ctx).await?.wal_segment;
+    let last = segment(plan.history.timeline, Lsn(end.0 + size + MARGIN), size);
+    Ok(format!(
+        "f=%f; case $f in *.*) ;; *) test $((0x${{f#????????}})) -le $((0x{})) || exit 1; esac; ",
+        last.get(8..).unwrap_or_default()
+    ))
 }
 
 /// Removes what the restore program has written, and what an earlier recovery has left in the backup.

@@ -6,7 +6,8 @@ use crate::postgres::conf::{escape, hba};
 use crate::postgres::tool::Tool;
 use crate::postgres::{fetch_wal, pgdata};
 use anyhow::{Result, bail};
-use garden_client::postgres;
+use garden_client::postgres::session::{Session, SessionKind, connect};
+use garden_client::postgres::{self, Address};
 use garden_config::Credentials;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -240,8 +241,14 @@ impl Private {
             username: Some(user.to_owned()),
             ..Credentials::default()
         };
-        let hosts = [self.work.to_string_lossy().into_owned()];
-        Ok(postgres::direct(&hosts, PORT, database, &credentials).await?)
+        let session = Session {
+            database,
+            application_name: "garden-agent",
+            credentials: &credentials,
+            kind: SessionKind::Patient,
+            kept_password: None,
+        };
+        Ok(connect(&Address::Socket(self.work.clone(), PORT), &session).await?)
     }
 
     /// `psql`, connected to this server.

@@ -46,7 +46,7 @@ impl Programs {
         config.postgresql.data_dir = data_dir.to_owned();
         let ctx = PgContext::new(watch::channel(Arc::new(config)).1, self.ctx.cluster.clone());
         Self {
-            ctx,
+            ctx: ctx.patient(),
             ..self.clone()
         }
     }

@@ -73,6 +73,8 @@ pub struct Request {
     pub system: Option<SystemId>,
     /// An archive that ends early or has a gap gives a warning instead of an error.
     pub accept_short: bool,
+    /// The recovery ends soon after the WAL that it must reach, instead of following a primary that may write faster.
+    pub is_bounded: bool,
     /// What the data is for.
     pub purpose: Purpose,
     /// The new data directory, which must be empty or absent.
@@ -100,6 +102,7 @@ impl Request {
             history,
             system: None,
             accept_short: false,
+            is_bounded: false,
             purpose: Purpose::Copy,
             dir,
             wal_dir: None,

@@ -26,6 +26,9 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 /// `statement_timeout` of our sessions in milliseconds; also guards against waiting for a lock.
 const STATEMENT_TIMEOUT_MS: u32 = 2000;
 
+/// How long [`SessionKind::Patient`] waits for the connection.
+const PATIENT_CONNECT_LIMIT: std::time::Duration = std::time::Duration::from_secs(120);
+
 /// Overrides defaults that are meant for applications. A standby refuses every query of a serializable transaction.
 ///
 /// Any other `search_path` would let the owner of a database or schema replace the operators and functions in our
@@ -51,6 +54,9 @@ pub enum SessionKind {
     Superuser,
     /// A normal session.
     Plain,
+    /// A session with a private server, such as a restored copy. No failover depends on it, so it waits for a busy
+    /// machine, and has no `statement_timeout`.
+    Patient,
     /// A walsender.
     Replication,
     /// A superuser session in a walsender, which does not count against `max_connections`. It runs SQL, but only by
@@ -106,12 +112,16 @@ async fn limited(
     session: &Session<'_>,
     mode: TlsMode,
 ) -> Result<Client, ConnectError> {
-    tokio::time::timeout(CONNECT_LIMIT, open(address, session, mode))
+    let limit = match session.kind {
+        SessionKind::Patient => PATIENT_CONNECT_LIMIT,
+        _ => CONNECT_LIMIT,
+    };
+    tokio::time::timeout(limit, open(address, session, mode))
         .await
         .unwrap_or_else(|_| {
             Err(ConnectError::Silent(format!(
                 "no session within {}",
-                human(CONNECT_LIMIT)
+                human(limit)
             )))
         })
 }
@@ -125,7 +135,10 @@ async fn open(
     let replication = match session.kind {
         SessionKind::Replication => Some("true"),
         SessionKind::WalSenderSql => Some("database"),
-        SessionKind::Superuser | SessionKind::Plain | SessionKind::Proxied => None,
+        SessionKind::Superuser
+        | SessionKind::Plain
+        | SessionKind::Patient
+        | SessionKind::Proxied => None,
     };
     match address {
         Address::Socket(dir, port) => {
@@ -348,6 +361,9 @@ impl Session<'_> {
             SessionKind::Plain => config.options(format!(
                 "-c statement_timeout={STATEMENT_TIMEOUT_MS} {OWN_DEFAULTS}"
             )),
+            SessionKind::Patient => {
+                config.options(format!("-c statement_timeout=0 {OWN_DEFAULTS}"))
+            }
             SessionKind::Replication | SessionKind::Proxied => &mut config,
         };
         config.ssl_mode(match mode {

@@ -44,6 +44,9 @@ use tokio::sync::watch;
 /// The timeout for a program that only prints information, such as `postgres --version` or `pg_controldata`.
 pub const SHORT_PROGRAM_LIMIT: Duration = Duration::from_secs(5);
 
+/// The same for work that no failover waits for, and that may run at a low priority on a busy machine.
+const PATIENT_PROGRAM_LIMIT: Duration = Duration::from_secs(600);
+
 /// Why a short-running program failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ProgramError {
@@ -131,6 +134,8 @@ pub struct PgContext {
     /// Other servers' timelines that have the number of a local one.
     pub(super) clashes: Clashes,
     cache: Arc<Mutex<Cache>>,
+    /// No program has a shorter timeout.
+    least_limit: Duration,
 }
 
 /// The size of the data directory in bytes during a clone, otherwise zero. The job updates it, so that REST requests
@@ -222,6 +227,16 @@ impl PgContext {
             commit_proof: CommitProof::default(),
             clashes: Clashes::default(),
             cache: Arc::default(),
+            least_limit: Duration::ZERO,
+        }
+    }
+
+    /// Lets the programs take minutes. Not for a member's own context, whose control file is read under a lock.
+    #[must_use]
+    pub fn patient(self) -> Self {
+        Self {
+            least_limit: PATIENT_PROGRAM_LIMIT,
+            ..self
         }
     }
 
@@ -353,7 +368,7 @@ impl PgContext {
         input: Stdio,
         limit: Duration,
     ) -> Result<Printed, ProgramError> {
-        let path = self.bin(name);
+        let (path, limit) = (self.bin(name), limit.max(self.least_limit));
         let program = path.display().to_string();
         let mut command = Command::new(&path);
         command

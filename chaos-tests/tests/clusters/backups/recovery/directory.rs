@@ -170,6 +170,72 @@ fn a_copy_stays_out_of_the_live_tablespaces_and_of_other_data() {
     });
 }
 
+/// As text, the value has 1.1 GB. The data has no checksums, so only reading a value finds that a part is missing.
+#[test]
+fn the_check_reads_a_huge_value_and_finds_a_missing_part() {
+    cluster_test("recover_huge", async {
+        let builder = Builder::from_environment()?.quick().etcds(1).members(1);
+        let cluster = backups::backed_up(builder).await?;
+        let leader = whole(&cluster).await?;
+        let four = |from: &str| format!("SELECT v || v || v || v AS v FROM ({from} OFFSET 0) a");
+        let huge = four(&four("SELECT repeat('0', 70000000)::varbit AS v"));
+        let tables = format!(
+            "CREATE TABLE orders AS SELECT 1 n, 'a' AS \"t%\", v FROM ({huge}) a; CREATE TABLE nothing ()"
+        );
+        let (bin, port) = (cluster.binaries().postgres.display(), leader.postgres_port);
+        std::fs::write(leader.dir.join("huge.sql"), tables)?;
+        let psql = format!("{bin}/psql -h $PWD -p {port} -U postgres -v ON_ERROR_STOP=1");
+        shell(leader, &format!("{psql} -f huge.sql"))?;
+        archive(leader).await?;
+        gives(&cluster, "--check", "1")?;
+
+        let toast = "SELECT reltoastrelid::regclass FROM pg_class WHERE relname = 'orders'";
+        let toast = leader.sql(toast).await?;
+        let ctid = format!("SELECT ctid FROM {toast} WHERE chunk_seq = 5");
+        let ctid = leader.sql(&ctid).await?;
+        let damage = format!(
+            "CREATE EXTENSION pg_surgery; SELECT heap_force_kill('{toast}', ARRAY['{ctid}'::tid])"
+        );
+        leader.sql(&damage).await?;
+        archive(leader).await?;
+        fails(&cluster, "--check", "chunk number")
+    });
+}
+
+/// `postgres --version` and each login take longer than a member would wait.
+#[test]
+fn a_recovery_waits_for_a_busy_machine() {
+    cluster_test("recover_busy", async {
+        let cluster = start(Setup::Agents, 1).await?;
+        let leader = whole(&cluster).await?;
+        order(leader, 1).await?;
+        archive(leader).await?;
+        let bin = cluster.binaries().postgres.display();
+        let (agent, config) = (cluster.binaries().agent.display(), leader.config.display());
+        let slow = [
+            (
+                "postgres",
+                "test -e $0.ran || { touch $0.ran; sleep 6; }",
+                "",
+            ),
+            ("pg_ctl", "", "-o '-c post_auth_delay=4'"),
+        ];
+        shell(leader, &format!("mkdir slow; ln -s {bin}/* slow"))?;
+        for (name, before, more) in slow {
+            let script = format!("#!/bin/sh\n{before}\nexec {bin}/{name} \"$@\" {more}\n");
+            std::fs::write(leader.dir.join("script"), script)?;
+            shell(
+                leader,
+                &format!("rm slow/{name}; install script slow/{name}"),
+            )?;
+        }
+        let command = format!(
+            "PATRONI_POSTGRESQL_BIN_DIR=$PWD/slow TMPDIR=$PWD {agent} recover {config} --into copy"
+        );
+        shell(leader, &command).map(drop)
+    });
+}
+
 #[test]
 fn the_check_finds_a_damaged_index() {
     cluster_test("recover_damaged", async {

@@ -131,3 +131,34 @@ fn the_owners_restore_method_is_tried_and_must_reach_the_end_of_the_archive() {
         Ok(())
     });
 }
+
+/// For each file that the trial fetches, the primary archives another.
+#[test]
+fn a_trial_ends_although_the_primary_writes_faster() {
+    cluster_test("trial_chase", async {
+        let cluster = restorable(builder(1)?).await?;
+        let leader = whole(&cluster).await?;
+        let (bin, dir) = (cluster.binaries().postgres.display(), leader.dir.display());
+        let (script, port) = (leader.dir.join("get"), leader.postgres_port);
+        let text = format!(
+            "#!/bin/sh\nask() {{ {bin}/psql -h {dir} -p {port} -U postgres -Atc \"$1\"; }}\n\
+             ask \"SELECT pg_create_restore_point('more'), pg_switch_wal()\" >/dev/null\n\
+             while ls {dir}/data/pg_wal/archive_status | grep -q ready; do sleep 0.05; done\n\
+             exec pgbackrest \"$@\"\n"
+        );
+        fs::write(&script, text)?;
+        fs::set_permissions(&script, Permissions::from_mode(0o755))?;
+        let file: Value = serde_norway::from_str(&fs::read_to_string(&leader.config)?)?;
+        let method = file["garden"]["restore_method"]
+            .as_str()
+            .context("a method")?;
+        let method = format!("{method} --cmd={}", script.display());
+        leader
+            .reconfigure(&json!({"garden": {"restore_method": method}}))
+            .await?;
+        last_file(&cluster, leader).await?;
+        let trial = verify(leader).await?;
+        ensure!(trial["error"].is_null(), "{trial}");
+        Ok(())
+    });
+}
