@@ -6,8 +6,8 @@ use garden_report::copy::{Dump, Table};
 use std::path::{Path, PathBuf};
 use tokio_postgres::Client;
 
-/// Overrides the defaults of roles and databases.
-const SESSION: &str = "SET search_path = pg_catalog; SET role = none; SET statement_timeout = 0";
+/// Overrides the defaults of roles and databases. In a search, no lock is released while a query waits for it.
+const SESSION: &str = "SET search_path = pg_catalog; SET role = none; SET lock_timeout = '10s'";
 
 const DATABASES: &str =
     "SELECT datname::text FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY 1";

@@ -5,10 +5,9 @@ use super::search::{self, Commit};
 use crate::postgres::pgdata;
 use crate::recovery::{self, History, Private, Programs, Recovered, Source, Target, staging};
 use anyhow::{Context, Result, ensure};
-use garden_report::copy::{Point, Request, Table};
+use garden_report::copy::{Point, Request, SEARCHED_BACKUPS, Table};
 use jiff::{SignedDuration, Timestamp};
 use proto::dcs::ClusterView;
-use proto::wal::Lsn;
 use std::path::{Path, PathBuf};
 
 /// A copy that accepts queries.
@@ -27,6 +26,7 @@ pub(super) async fn make(
     view: &ClusterView,
     asked: &Request,
     work: &Path,
+    tell: &dyn Fn(String),
 ) -> Result<Made> {
     let config = programs.ctx.config();
     let source =
@@ -53,7 +53,15 @@ pub(super) async fn make(
     request.target = match &asked.point {
         Point::Latest => Target::Latest,
         Point::Time(micros) => Target::Time(Timestamp::from_microsecond(*micros)?),
-        Point::BeforeDrop(table) => return before_drop(programs, request, table, must_reach).await,
+        Point::BeforeDrop(wanted) => {
+            let order = search::Order {
+                wanted,
+                must_reach,
+                backups: asked.backups.unwrap_or(SEARCHED_BACKUPS),
+                tell,
+            };
+            return before_drop(programs, request, &order).await;
+        }
     };
     opened(recovery::recover(programs, request).await?).await
 }
@@ -80,10 +88,9 @@ async fn opened(recovered: Recovered) -> Result<Made> {
 async fn before_drop(
     programs: &Programs,
     mut request: recovery::Request,
-    wanted: &Table,
-    must_reach: Option<Lsn>,
+    order: &search::Order<'_>,
 ) -> Result<Made> {
-    let drops = search::search(programs, &mut request, wanted, must_reach).await?;
+    let drops = search::search(programs, &mut request, order).await?;
     let Commit {
         found,
         time,

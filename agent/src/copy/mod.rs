@@ -86,6 +86,7 @@ impl Copies {
             accept_short: request.accept_short,
             stage: Stage::Working(String::new()),
             notes: Vec::new(),
+            searched: Vec::new(),
             dropped: None,
             dump: None,
         };
@@ -181,7 +182,8 @@ impl Life {
         mut dumps: mpsc::Receiver<Table>,
     ) -> Result<Infallible> {
         clear(&self.programs.ctx, &self.work).await?;
-        let made = make::make(&self.programs, view, request, &self.work).await?;
+        let tell = |note| self.status.send_modify(|status| status.searched.push(note));
+        let made = make::make(&self.programs, view, request, &self.work, &tell).await?;
         self.status.send_modify(|status| {
             (status.notes, status.dropped) = (made.notes, made.dropped);
         });

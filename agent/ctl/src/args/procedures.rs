@@ -84,6 +84,9 @@ pub struct CopyOptions {
     /// With --copy: stop just before the last drop of this table, written as in SQL
     #[arg(long, value_name = "TABLE", requires = "copy", conflicts_with = "to")]
     pub before_drop: Option<String>,
+    /// With --before-drop: search the WAL of at most this many backups, each of which is restored. Default: 3
+    #[arg(long, value_name = "NUMBER", requires = "before_drop", value_parser = clap::value_parser!(u32).range(1..))]
+    pub backups: Option<u32>,
     /// With --copy: write a table to this new file as an SQL script, and remove the copy
     #[arg(long, value_name = "FILE", requires = "copy")]
     pub dump: Option<PathBuf>,

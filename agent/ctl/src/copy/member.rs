@@ -4,7 +4,7 @@ use crate::access::cluster::Cluster;
 use crate::access::progress::Progress;
 use crate::access::session::{QUESTION_LIMIT, SILENCE_LIMIT, Session};
 use crate::error::{CtlError, CtlResult, chain, says};
-use crate::failed;
+use crate::{failed, say};
 use futures_util::future::join_all;
 use garden_client::http::HttpResponse;
 use garden_report::copy::{Stage, Status};
@@ -151,12 +151,24 @@ impl<'a> Member<'a> {
     }
 
     /// Waits until the agent has stopped working on this copy. `None` if the agent does not know it any longer.
-    async fn settled(self, id: u64) -> CtlResult<Option<Status>> {
+    /// With `tells`, prints how far a search has come.
+    async fn settled(self, id: u64, tells: bool) -> CtlResult<Option<Status>> {
+        let mut told = 0;
         let progress = Progress::start(self.name.to_string());
         let (began, mut heard) = (Instant::now(), Instant::now());
         let outcome = loop {
             let status = self.status().await;
-            match status.map(|status| status.filter(|status| status.id == id)) {
+            let status = status.map(|status| status.filter(|status| status.id == id));
+            if let Ok(Some(status)) = &status
+                && tells
+            {
+                for note in status.searched.iter().skip(told) {
+                    progress.clear();
+                    say!("{note}");
+                }
+                told = status.searched.len();
+            }
+            match status {
                 Ok(Some(Status {
                     stage: Stage::Working(activity),
                     ..
@@ -175,7 +187,16 @@ impl<'a> Member<'a> {
 
     /// Waits until the copy accepts queries.
     pub async fn opened(self, id: u64) -> CtlResult<Status> {
-        let why = match self.settled(id).await? {
+        self.awaited(id, false).await
+    }
+
+    /// Like [`Self::opened`], and prints how far a search has come.
+    pub async fn made(self, id: u64) -> CtlResult<Status> {
+        self.awaited(id, true).await
+    }
+
+    async fn awaited(self, id: u64, tells: bool) -> CtlResult<Status> {
+        let why = match self.settled(id, tells).await? {
             Some(Status {
                 stage: Stage::Removed(why) | Stage::Stuck(why),
                 ..
@@ -193,7 +214,7 @@ impl<'a> Member<'a> {
     pub async fn remove(self, id: u64) -> CtlResult<()> {
         let endpoint = format!("garden/copy?id={id}");
         self.send(Method::DELETE, &endpoint, None).await?;
-        match self.settled(id).await?.filter(Status::exists) {
+        match self.settled(id, false).await?.filter(Status::exists) {
             Some(_) => says(
                 format!("{} still has its copy", self.name),
                 "its agent's log has the cause",

@@ -112,7 +112,7 @@ async fn open<'a>(
                 format!("`gardenctl restore --copy` shows it, and `{REMOVE}` removes it"),
             );
         }
-        return Ok((member, member.opened(status.id).await?));
+        return Ok((member, member.made(status.id).await?));
     }
     let member = chosen.map_or_else(|| Member::least_needed(session, cluster), Ok)?;
     if args.copy.dump.is_some() {
@@ -122,6 +122,7 @@ async fn open<'a>(
         point,
         timeline: args.timeline.map(Timeline),
         accept_short: args.accept_short,
+        backups: args.copy.backups,
         must_reach: match archive(session, cluster).await {
             Ok(position) => Some(position),
             Err(err) => {
@@ -133,7 +134,7 @@ async fn open<'a>(
     say!("Restoring a copy on {}.", member.name);
     let body = Some(json!(request));
     let status: Status = member.ask(Method::POST, "garden/copy", body).await?;
-    Ok((member, member.opened(status.id).await?))
+    Ok((member, member.made(status.id).await?))
 }
 
 /// Lets the primary archive its current segment, and returns the position that the archive should then have.

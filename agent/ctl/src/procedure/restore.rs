@@ -23,7 +23,11 @@ pub async fn restore(session: &Session, args: Restore) -> CtlResult<()> {
     // clap waives a required option that conflicts with a given one, such as --copy beside --no-hold.
     let copy = &args.copy;
     let names = [&copy.table, &copy.before_drop, &copy.database];
-    if copy.remove || copy.dump.is_some() || names.iter().any(|name| name.is_some()) {
+    if copy.remove
+        || copy.dump.is_some()
+        || copy.backups.is_some()
+        || names.iter().any(|name| name.is_some())
+    {
         return says("these options are for a copy", "add --copy");
     }
     let goal = args.to.as_deref().map(goal).transpose()?;

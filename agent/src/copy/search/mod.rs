@@ -4,7 +4,8 @@
 //! standby replays the archive, and stops at each commit that deletes files. If its catalog has the table before that
 //! commit and not after it, the commit has dropped the table. The newest backup is searched first.
 //!
-//! At worst, a misspelled name makes the search restore every backup, one after the other.
+//! Nothing shows beforehand whether a name has ever existed. At worst, a misspelled one makes the search restore as
+//! many backups as the order allows.
 
 mod scout;
 mod wal;
@@ -46,20 +47,53 @@ pub(super) struct Drops {
     pub short: Option<Lsn>,
 }
 
-/// Finds the last drop before the end of the archive, which must reach `must_reach`. Leaves `request.dir` absent.
+/// What to search for, and how far.
+pub(super) struct Order<'a> {
+    pub wanted: &'a Table,
+    /// The archive must reach this position.
+    pub must_reach: Option<Lsn>,
+    /// The most backups to restore.
+    pub backups: u32,
+    /// Gets a sentence before the search turns to an earlier backup.
+    pub tell: &'a dyn Fn(String),
+}
+
+impl Order<'_> {
+    /// Fails if no further backup may be searched. Returns the error for the case that there is none.
+    fn go_on(&self, searched: u32, since: Timestamp) -> Result<String> {
+        let (wanted, most) = (self.wanted, self.backups);
+        let read_as = match (&wanted.schema, &wanted.database) {
+            (Some(_), None) => " (the dot follows a schema; a database goes into --database)",
+            _ => "",
+        };
+        let nothing = format!("no table {wanted} was dropped since {since}{read_as}");
+        ensure!(
+            searched < most,
+            "{nothing}. Check the name, or search further back with --backups {}",
+            most.saturating_mul(2)
+        );
+        (self.tell)(format!(
+            "No table {wanted} was dropped since {since}. Searching backup {} of at most {most}.",
+            searched + 1
+        ));
+        Ok(format!("{nothing}, and no earlier backup can be searched"))
+    }
+}
+
+/// Finds the last drop before the end of the archive. Leaves `request.dir` absent.
 pub(super) async fn search(
     programs: &Programs,
     request: &mut Request,
-    wanted: &Table,
-    must_reach: Option<Lsn>,
+    order: &Order<'_>,
 ) -> Result<Drops> {
+    let (wanted, must_reach, mut searched) = (order.wanted, order.must_reach, 0);
     let (mut until, mut short) = (None::<Lsn>, None);
     let mut nothing = format!("the search for the drop of {wanted} has failed");
     loop {
         recovery::create_private(&request.dir)?;
         let laid_out = recovery::lay_out(programs, request, None).await;
         let (server, plan) = laid_out.with_context(|| nothing.clone())?;
-        let searched = recovery::guarded(&request.dir, async {
+        let scanned = recovery::guarded(&request.dir, async {
             let mut scout = Scout::open(server, plan.history).await?;
             ensure!(
                 until.is_none_or(|until| scout.start < until),
@@ -68,7 +102,7 @@ pub(super) async fn search(
             let drops = scan(programs, &mut scout, wanted, until).await?;
             Ok((drops, scout.start, scout.wal.end(), scout.wal.next_name()))
         });
-        let (mut drops, start, end, missing) = searched.await?;
+        let (mut drops, start, end, missing) = scanned.await?;
         recovery::discard(programs, &request.dir).await?;
         // The part that is missing may have a later drop.
         if Some(end) < until.or(must_reach)
@@ -92,13 +126,8 @@ pub(super) async fn search(
                 short,
             });
         }
-        let read_as = match (&wanted.schema, &wanted.database) {
-            (Some(_), None) => " (the dot follows a schema; a database goes into --database)",
-            _ => "",
-        };
-        nothing = format!(
-            "no table {wanted} was dropped since {backup}{read_as}, and no earlier backup can be searched"
-        );
+        searched += 1;
+        nothing = order.go_on(searched, backup)?;
         (until, request.target) = (
             Some(start),
             Target::Time(backup - SignedDuration::from_secs(1)),

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio_postgres::Client;
 
 /// Its data is thrown away. It must have room for the primary's background workers, so it loads no library that has one.
-const STANDBY: [&str; 9] = [
+const STANDBY: [&str; 8] = [
     "max_logical_replication_workers=0",
     "archive_mode=off",
     "hot_standby=on",
@@ -21,7 +21,6 @@ const STANDBY: [&str; 9] = [
     "shared_preload_libraries=",
     "fsync=off",
     "wal_recycle=off",
-    "lock_timeout=10s",
 ];
 
 /// Recovers the backup from the archive, and no further.

@@ -32,7 +32,13 @@ pub struct Request {
     pub accept_short: bool,
     /// How far the primary had written when the copy was requested.
     pub must_reach: Option<Lsn>,
+    /// How many backups [`Point::BeforeDrop`] searches at most. Default: [`SEARCHED_BACKUPS`].
+    #[serde(default)]
+    pub backups: Option<u32>,
 }
+
+/// Each backup of a search is restored in full. With daily backups, these cover at least two days.
+pub const SEARCHED_BACKUPS: u32 = 3;
 
 /// The response to `POST /garden/copy/archive`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,6 +73,9 @@ pub struct Status {
     pub stage: Stage,
     /// What the operator should know about its data.
     pub notes: Vec<String>,
+    /// A sentence for each backup that was searched in vain.
+    #[serde(default)]
+    pub searched: Vec<String>,
     /// The table that [`Point::BeforeDrop`] has found, with its database and schema.
     pub dropped: Option<Table>,
     /// The result of the last dump.

@@ -136,3 +136,29 @@ fn a_drop_that_cannot_be_undone_exactly_is_an_error() {
         .await
     });
 }
+
+#[test]
+fn a_search_shows_how_far_it_has_come_and_goes_further_only_on_request() {
+    cluster_test("copy_bounded", async {
+        let cluster = backed_up(builder(1)?).await?;
+        let leader = whole(&cluster).await?;
+        leader.sql(ORDERS).await?;
+        leader.sql("DROP TABLE orders").await?;
+        for _ in 0..3 {
+            // The times of backups are whole seconds.
+            tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+            cluster.ctl_ok(&["backup", "now"]).await?;
+        }
+        let args = ["restore", "--copy", "--before-drop", "orders"];
+        let (status, printed) = cluster.ctl(&args).await?;
+        ensure!(
+            !status.success()
+                && printed.contains("backup 3 of at most 3")
+                && printed.contains("--backups 6"),
+            "{printed}"
+        );
+        copy(&cluster, &["--before-drop", "orders", "--backups", "6"])
+            .await
+            .map(drop)
+    });
+}
