@@ -53,7 +53,7 @@ pub struct Args {
     /// The stanza in the repository. Default: the original's garden.backup.stanza, or its scope
     #[arg(long, value_name = "NAME")]
     stanza: Option<String>,
-    /// The etcd of the new cluster
+    /// The etcd of the new cluster. For TLS, write https:// before it
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:2379")]
     etcd: String,
     /// The address of PostgreSQL
@@ -68,6 +68,9 @@ pub struct Args {
     /// The directory of PostgreSQL's programs. Default: the original's path
     #[arg(long, value_name = "DIR")]
     bin_dir: Option<PathBuf>,
+    /// Set a key of the new file, such as etcd3.cacert=/etc/ca.crt. Can be repeated
+    #[arg(long, short, value_name = "KEY=VALUE")]
+    set: Vec<String>,
     /// Only write the file
     #[arg(long)]
     no_start: bool,
@@ -190,7 +193,26 @@ fn document(args: &Args, original: &LocalConfig) -> Result<Value> {
         },
     });
     remove_nulls(&mut new);
+    for setting in &args.set {
+        set(&mut new, setting)?;
+    }
     Ok(new)
+}
+
+/// Applies one `--set`. No error quotes the value, which may be a password.
+fn set(document: &mut Value, setting: &str) -> Result<()> {
+    /// No key is deeper, and `merge::set` recurses.
+    const DEPTH: usize = 8;
+    let (key, text) = setting
+        .split_once('=')
+        .context("write --set as KEY=VALUE")?;
+    let path = merge::split_path(key.trim());
+    ensure!(path.len() <= DEPTH, "{key} is no key of the configuration");
+    let value = yaml::from_str(text).unwrap_or_else(|_| text.into());
+    if let Some(document) = document.as_object_mut() {
+        merge::set(document, &path, value);
+    }
+    Ok(())
 }
 
 /// The section `bootstrap.backup`.
@@ -228,7 +250,10 @@ fn remove_nulls(value: &mut Value) {
 /// Fails unless the agent would create a new cluster from this file.
 fn check(file: &Path) -> Result<()> {
     let local = Loader::new(Some(file), env::Captured::new())?.load_any()?;
-    let (config, _) = local.effective(&local.bootstrap_dcs().unwrap_or_default())?;
+    let (config, warnings) = local.effective(&local.bootstrap_dcs().unwrap_or_default())?;
+    for warning in local.notes().iter().chain(&warnings) {
+        eprintln!("Warning: {warning}");
+    }
     let dir = &config.postgresql.data_dir;
     let is_empty = match fs::read_dir(dir) {
         Ok(entries) => entries
@@ -274,8 +299,9 @@ fn check_name(config: &AgentConfig) -> Result<()> {
         )?;
         etcd.read(ETCD_LIMIT).await
     });
-    let snapshot = snapshot
-        .context("the new cluster needs an etcd without TLS or login: start one, or add --etcd")?;
+    let snapshot = snapshot.context(
+        "the new cluster's etcd cannot be read: name it with --etcd, and give its certificates or login with --set etcd3.KEY=VALUE",
+    )?;
     ensure!(
         snapshot.entries.is_empty(),
         "etcd has a cluster {} already: choose another --name",

@@ -267,3 +267,61 @@ fn staging_has_more_tables_than_one_transaction_can_lock() {
         staging.password().await.map(drop)
     });
 }
+
+/// Makes `ca.crt`, and `host.crt` for servers and clients on this machine.
+const CERTIFICATES: &str = "key='-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes'; \
+    openssl req -x509 $key -keyout ca.key -out ca.crt -subj /CN=ca && \
+    openssl req -x509 $key -keyout host.key -out host.crt -subj /CN=host -CA ca.crt -CAkey ca.key \
+    -addext basicConstraints=CA:FALSE -addext subjectAltName=IP:127.0.0.1";
+
+#[test]
+fn one_command_makes_a_staging_cluster_with_tls_everywhere() {
+    cluster_test("copy_staging_tls", async {
+        let cluster = backed_up(builder(1)?).await?;
+        let (leader, dir) = (whole(&cluster).await?, new_directory(&cluster, "staging")?);
+        let (at, port) = (dir.display(), cluster.ports().etcd + 1);
+        let (url, peer) = (
+            format!("https://127.0.0.1:{port}"),
+            format!("http://127.0.0.1:{}", port + 1),
+        );
+        let etcd = format!(
+            "{} --data-dir etcd --listen-client-urls {url} --advertise-client-urls {url} --listen-peer-urls {peer} \
+             --initial-advertise-peer-urls {peer} --initial-cluster default={peer} \
+             --cert-file host.crt --key-file host.key --trusted-ca-file ca.crt --client-cert-auth",
+            cluster.binaries().etcd.display()
+        );
+        shell(
+            leader,
+            &format!("cd {at}; {CERTIFICATES} && ({etcd} >etcd.log 2>&1 &)"),
+        )?;
+        wait::until("etcd", LIMIT, || async {
+            let log = std::fs::read_to_string(dir.join("etcd.log")).unwrap_or_default();
+            log.contains("ready to serve").then_some(()).ok_or(log)
+        })
+        .await?;
+        let mut options = String::from("--data-dir data --set postgresql.parameters.ssl=on");
+        for (key, file) in [
+            ("etcd3.cacert", "ca.crt"),
+            ("etcd3.cert", "host.crt"),
+            ("etcd3.key", "host.key"),
+            ("restapi.certfile", "host.crt"),
+            ("restapi.keyfile", "host.key"),
+            ("ctl.cacert", "ca.crt"),
+            ("postgresql.parameters.ssl_cert_file", "host.crt"),
+            ("postgresql.parameters.ssl_key_file", "host.key"),
+        ] {
+            options.push_str(&format!(" --set {key}={at}/{file}"));
+        }
+        let staging = Staging::beside(&cluster, &dir);
+        let plain = format!("--etcd 127.0.0.1:{}", cluster.ports().etcd);
+        let command = staging.command("staging.yml", &options)?;
+        let command = command.replace(&plain, &format!("--etcd {url}"));
+        shell(leader, &format!("({command} >log 2>&1 &)"))?;
+        let password = staging.password().await?;
+        let encrypted = "SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()";
+        ensure!(staging.sql(("postgres", &password), encrypted)? == "t");
+        let ctl = cluster.binaries().ctl.display();
+        let reload = format!("{ctl} -c {at}/staging.yml reload staging --force");
+        shell(leader, &reload).map(drop)
+    });
+}
