@@ -3,6 +3,7 @@
 
 mod blocks;
 mod browser;
+mod copies;
 mod host;
 mod maintenance;
 mod status_page;
@@ -145,7 +146,7 @@ fn the_commands_of_the_how_to_pages_work() {
             pages.push(format!("docs/how-to/{}", entry?.file_name().display()));
         }
         pages.retain(|name| {
-            ![BACKUPS, RESTORE, RESTORE_BY_HAND].contains(&name.as_str())
+            ![BACKUPS, RESTORE, RESTORE_BY_HAND, copies::PAGE].contains(&name.as_str())
                 && !CONTAINERS.contains(&name.as_str())
         });
         pages.retain(|name| !maintenance::PAGES.contains(&name.as_str()));
