@@ -14,6 +14,7 @@ mod text;
 pub(crate) mod units;
 
 pub use super::pgdata::main_file;
+pub(crate) use own_archive::is_supplied;
 pub(crate) use text::escape;
 pub(super) use text::{replace_include, restore_include};
 
@@ -76,6 +77,10 @@ pub struct ConfState {
 /// The file with a standby's `synchronous_standby_names`. Base backups, `pg_rewind` and backup programs skip files that
 /// begin with `pgsql_tmp` (PostgreSQL documentation, "Streaming Replication Protocol", `BASE_BACKUP`).
 pub const STANDBY_FILE: &str = "pgsql_tmp.standby.conf";
+
+/// The file with a standby's form of a `restore_command` from the operator's own file. The command may contain keys, and
+/// `postgresql.conf` may be outside the data directory and readable for all.
+const RESTORE_FILE: &str = "pgsql_tmp.restore.conf";
 
 impl ConfState {
     /// Whether the agent sets a nonempty `synchronous_standby_names`.
@@ -162,7 +167,7 @@ pub async fn write(ctx: &PgContext, state: &ConfState) -> Result<Written, ConfEr
         settings::recovery_settings(&config, &ctx.cluster(), state, conninfo, version);
     recovery.remove(APPLY_DELAY);
     recovery.extend(server.remove_entry(APPLY_DELAY));
-    let script = limit_restore_command(ctx, state, &mut recovery);
+    let script = limiting_script(ctx, state);
     let state = state.clone();
     let manages_names = state.sync_names.is_some()
         && ctx.cluster().is_synchronous()
@@ -172,12 +177,19 @@ pub async fn write(ctx: &PgContext, state: &ConfState) -> Result<Written, ConfEr
         let pg = &config.postgresql;
         std::fs::create_dir_all(&pg.config_dir).map_err(at("create", &pg.config_dir))?;
         keep_base(pg)?;
-        let gives_way = own_archive::respect(&config, &mut server, &mut recovery);
+        let values = own_archive::included(pg);
+        // A command that is not UTF-8 cannot be written back.
+        let is_usable = |text: &&String| !text.is_empty() && !text.contains('\u{fffd}');
+        let own = values.get("restore_command").filter(is_usable);
+        let own = own.map(|text| limited::owners(text));
+        let gives_way = own_archive::respect(&config, values, &mut server, &mut recovery);
         archiving.state().has_own_restore = gives_way;
-        if let Some(script) = script {
-            replace(pg, &pg.data_dir.join(limited::FILE), &script)?;
-        }
-        let mut written = write_files(&config, &state, &server, &recovery)?;
+        archiving.state().included_restore.clone_from(&own);
+        let beside = match script {
+            Some(script) => limit_restore_command(pg, &script, &mut recovery, own)?,
+            None => None,
+        };
+        let mut written = write_files(&config, &state, (&server, &recovery), beside)?;
         written.changed |= manages_names && remove_auto_sync_names(&config.postgresql)?;
         Ok(written)
     });
@@ -187,23 +199,35 @@ pub async fn write(ctx: &PgContext, state: &ConfState) -> Result<Written, ConfEr
     }
 }
 
-/// Passes a standby's `restore_command` through the wrapper, and returns the script for that. A primary keeps the
-/// owner's command, which `pg_rewind` reads.
-fn limit_restore_command(
-    ctx: &PgContext,
-    state: &ConfState,
-    recovery: &mut Settings,
-) -> Option<String> {
+/// The script that passes a standby's `restore_command` through the wrapper. A primary keeps the owner's command, which
+/// `pg_rewind` reads.
+fn limiting_script(ctx: &PgContext, state: &ConfState) -> Option<String> {
     let socket = ctx.archive_wait.socket.get()?;
     let restores = state.custom_recovery.is_some() || state.keep_existing_recovery;
-    let command = recovery.get_mut("restore_command")?;
     // If the program's file is gone, its path in `/proc` would name the shell.
     let program = garden_guardian::this_program();
-    if !state.standby || restores || command.is_empty() || program.starts_with("/proc") {
-        return None;
-    }
-    *command = limited::setting(command);
-    Some(limited::script(&ctx.data_dir(), &program, socket))
+    let limits = state.standby && !restores && !program.starts_with("/proc");
+    limits.then(|| limited::script(&ctx.data_dir(), &program, socket))
+}
+
+/// Limits the command in `recovery`, or else the `own` one of the operator's file. Returns the content of
+/// [`RESTORE_FILE`] for the latter.
+fn limit_restore_command(
+    pg: &PostgresConfig,
+    script: &str,
+    recovery: &mut Settings,
+    own: Option<String>,
+) -> Result<Option<String>, ConfError> {
+    let beside = match (recovery.get_mut("restore_command"), own) {
+        (Some(command), _) if !command.is_empty() => {
+            *command = limited::setting(command);
+            None
+        }
+        (None, Some(own)) => Some(escape(&limited::setting(&own))),
+        _ => return Ok(None),
+    };
+    replace(pg, &pg.data_dir.join(limited::FILE), script)?;
+    Ok(beside.map(|command| format!("restore_command = '{command}'\n")))
 }
 
 /// The settings for a role, validated by `postgres -C`. Warnings are logged.
@@ -276,23 +300,23 @@ fn base_name(pg: &PostgresConfig) -> String {
 fn write_files(
     config: &AgentConfig,
     state: &ConfState,
-    server: &Settings,
-    recovery: &Settings,
+    (server, recovery): (&Settings, &Settings),
+    restore_file: Option<String>,
 ) -> Result<Written, ConfError> {
     let pg = &config.postgresql;
     create_directories(pg, server);
-    let (mut changed, beside) = write_names_of_standby(pg, state)?;
-    let text = match beside {
-        Some(path) => {
-            let mut server = server.clone();
-            server.insert("synchronous_standby_names".into(), String::new());
-            let path = escape(&path.to_string_lossy());
-            // Include the standby's file last, so that it overrides the empty
-            // `synchronous_standby_names` in the main file.
-            render(pg, &server, recovery) + &format!("\ninclude_if_exists '{path}'\n")
+    let names = state.names_of_standby();
+    let mut server = server.clone();
+    server.extend(names.map(|_| ("synchronous_standby_names".into(), String::new())));
+    let names = names.map(|names| format!("synchronous_standby_names = '{}'\n", escape(names)));
+    let (mut changed, mut text) = (false, render(pg, &server, recovery));
+    // Included last, so that they override the main file.
+    for (name, content) in [(STANDBY_FILE, names), (RESTORE_FILE, restore_file)] {
+        if let Some(content) = content {
+            changed |= replace(pg, &pg.data_dir.join(name), &content)?;
+            text.push_str(&include_of_own(pg, name));
         }
-        None => render(pg, server, recovery),
-    };
+    }
     changed |= replace(pg, &main_file(pg), &text)?;
     changed |= write_access_rules(pg, state)?;
     if !state.keep_existing_recovery {
@@ -349,24 +373,17 @@ fn keep_base(pg: &PostgresConfig) -> Result<(), ConfError> {
     }
 }
 
-/// Writes [`STANDBY_FILE`]. Returns whether the file changed, and the path for its include line. The path is `None`
-/// unless this is a standby with `synchronous_standby_names`.
-fn write_names_of_standby(
-    pg: &PostgresConfig,
-    state: &ConfState,
-) -> Result<(bool, Option<PathBuf>), ConfError> {
-    let Some(names) = state.names_of_standby() else {
-        return Ok((false, None));
-    };
-    let path = pg.data_dir.join(STANDBY_FILE);
-    let text = format!("synchronous_standby_names = '{}'\n", escape(names));
-    let changed = replace(pg, &path, &text)?;
+/// The line that includes a file of the data directory.
+fn include_of_own(pg: &PostgresConfig, name: &str) -> String {
     // A relative path where possible, so that a copy of the data directory does not include the original's file.
-    let found = match pg.config_dir == pg.data_dir {
-        true => PathBuf::from(STANDBY_FILE),
-        false => path,
+    let path = match pg.config_dir == pg.data_dir {
+        true => PathBuf::from(name),
+        false => pg.data_dir.join(name),
     };
-    Ok((changed, Some(found)))
+    format!(
+        "\ninclude_if_exists '{}'\n",
+        escape(&path.to_string_lossy())
+    )
 }
 
 /// Writes a file if its content differs. Returns whether the file was written.

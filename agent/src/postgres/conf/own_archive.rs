@@ -1,12 +1,13 @@
 //! Leaves out the settings that the agent supplies for `garden.backup` where PostgreSQL's own files have the
-//! operator's: `postgresql.base.conf`, what that includes, and `ALTER SYSTEM`. Does blocking I/O.
+//! operator's: `postgresql.base.conf`, what that includes, and `ALTER SYSTEM`. Also finds the operator's
+//! `restore_command` there. Does blocking I/O.
 
 use super::settings::Settings;
 use super::text::included_file;
-use crate::postgres::pgdata::conf_line::value_of;
+use crate::postgres::pgdata::conf_line::{text_of, value_of};
 use garden_client::disk::read_small;
-use garden_config::AgentConfig;
 use garden_config::layout::BACKUP_READER_FILE;
+use garden_config::{AgentConfig, PostgresConfig};
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -20,9 +21,25 @@ const NAMES: [&str; 4] = [
 /// PostgreSQL's limit for nested includes.
 const DEPTH: u32 = 10;
 
+/// The last values of the settings for the archive.
+pub(super) type Values = BTreeMap<&'static str, String>;
+
+/// What the file that `postgresql.conf` includes has of them.
+pub(super) fn included(pg: &PostgresConfig) -> Values {
+    let mut values = Values::new();
+    scan(&pg.config_dir.join(included_file(pg)), DEPTH, &mut values);
+    values
+}
+
+/// Whether this `restore_command` is the one for `garden.backup`.
+pub(crate) fn is_supplied(command: &str) -> bool {
+    command.contains(BACKUP_READER_FILE)
+}
+
 /// Returns whether the supplied `restore_command` was left out.
 pub(super) fn respect(
     config: &AgentConfig,
+    mut values: Values,
     server: &mut Settings,
     recovery: &mut Settings,
 ) -> bool {
@@ -30,12 +47,12 @@ pub(super) fn respect(
     if supplied.is_empty() {
         return false;
     }
-    let mut is_set = BTreeMap::new();
-    scan(&pg.config_dir.join(included_file(pg)), DEPTH, &mut is_set);
-    let has_restore = is_set.get("restore_command") == Some(&true);
+    let has_restore = values
+        .get("restore_command")
+        .is_some_and(|text| !text.is_empty());
     // The agent removes recovery settings from this file.
-    scan(&pg.data_dir.join("postgresql.auto.conf"), 0, &mut is_set);
-    let has = |name: &str| is_set.get(name) == Some(&true);
+    scan(&pg.data_dir.join("postgresql.auto.conf"), 0, &mut values);
+    let has = |name: &str| values.get(name).is_some_and(|text| !text.is_empty());
     let has_archive = has("archive_command") || has("archive_library");
     for (name, is_own) in [
         ("archive_command", has_archive),
@@ -47,22 +64,23 @@ pub(super) fn respect(
     }
     let gives_way = (has_archive || has_restore) && supplied.contains(&"restore_command");
     // An empty command keeps a standby from the archive during a failover, and another site's is the operator's.
-    let is_supplied = |command: &String| command.contains(BACKUP_READER_FILE);
-    if gives_way && recovery.get("restore_command").is_some_and(is_supplied) {
+    if gives_way
+        && recovery
+            .get("restore_command")
+            .is_some_and(|text| is_supplied(text))
+    {
         recovery.remove("restore_command");
     }
     gives_way
 }
 
-/// Notes for each name whether its last value is not empty. PostgreSQL reports files that cannot be read.
-fn scan(file: &Path, depth: u32, is_set: &mut BTreeMap<&'static str, bool>) {
+/// Notes the last value of each name. PostgreSQL reports files that cannot be read.
+fn scan(file: &Path, depth: u32, values: &mut Values) {
     let text = read_small(file).ok().flatten().unwrap_or_default();
     let beside = |name: &str| file.with_file_name("").join(name);
     for line in String::from_utf8_lossy(&text).lines() {
         for name in NAMES {
-            // A value that begins with an escaped quote looks empty to `value_of`.
-            let is_empty = |value: &str| value.is_empty() && !line.contains("'''");
-            is_set.extend(value_of(name, line).map(|value| (name, !is_empty(value))));
+            values.extend(text_of(name, line).map(|value| (name, value)));
         }
         let Some(depth) = depth.checked_sub(1) else {
             continue;
@@ -74,9 +92,10 @@ fn scan(file: &Path, depth: u32, is_set: &mut BTreeMap<&'static str, bool>) {
             .into_iter()
             .flatten()
             .flatten()
+            .filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b"."))
             .map(|entry| entry.path());
         files.extend(entries.filter(|path| path.extension().is_some_and(|end| end == "conf")));
         files.sort();
-        files.iter().for_each(|file| scan(file, depth, is_set));
+        files.iter().for_each(|file| scan(file, depth, values));
     }
 }

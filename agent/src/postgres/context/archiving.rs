@@ -25,6 +25,8 @@ pub(crate) struct State {
     pub leaders_last: Option<String>,
     /// The `restore_command` of `garden.backup` is not in force, because PostgreSQL's own files configure an archive.
     pub has_own_restore: bool,
+    /// The `restore_command` in those files, when the configuration was last written.
+    pub included_restore: Option<String>,
     /// What this member reports to the others.
     pub report: Report,
 }

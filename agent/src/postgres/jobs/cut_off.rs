@@ -223,7 +223,7 @@ async fn startup_has_reloaded(shared: &Shared, client: &Client) -> Result<(), St
         tokio::time::sleep(POLL / 4).await;
     }
     // A `restore_command` that began before the reload may still deliver a segment.
-    let restores = waits::restore_command(&shared.ctx.config(), &shared.ctx.cluster()).is_some();
+    let restores = waits::command_in_force(&shared.ctx).is_some();
     while restores && waits::command_of(startup.pid).is_some() {
         tokio::time::sleep(POLL).await;
     }

@@ -72,7 +72,7 @@ async fn read(job: &JobCx, path: PathBuf) -> Result<String, JobError> {
 
 /// The text of a backup history file, which alone has the end of the backup. Empty if it cannot be fetched.
 async fn archived(job: &JobCx, name: &str) -> Result<String, JobError> {
-    let Some(restore) = waits::restore_command(&job.ctx().config(), &job.ctx().cluster()) else {
+    let Some(restore) = waits::command_in_force(job.ctx()) else {
         return Ok(String::new());
     };
     let dir = job.ctx().data_dir();

@@ -60,7 +60,7 @@ async fn is_known(job: &JobCx, timeline: Timeline) -> Result<bool, JobError> {
     {
         return Ok(true);
     }
-    let restore = waits::restore_command(&job.ctx().config(), &job.ctx().cluster());
+    let restore = waits::command_in_force(job.ctx());
     let Some(restore) = restore.filter(|command| !command.is_empty()) else {
         return Ok(false);
     };

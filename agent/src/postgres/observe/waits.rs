@@ -4,7 +4,8 @@
 pub use crate::postgres::shared::event::Waiting;
 
 use crate::clock;
-use crate::postgres::conf::settings;
+use crate::postgres::conf::{is_supplied, settings};
+use crate::postgres::context::PgContext;
 use crate::postgres::pgdata::children::title;
 use garden_config::AgentConfig;
 use garden_guardian::proc::{self, Process};
@@ -88,6 +89,14 @@ impl Watch {
         let before = std::mem::replace(&mut self.found, found.is_some());
         (before || found.is_some()).then_some(found)
     }
+}
+
+/// The command that this member runs as a standby: the agent's, or else that of PostgreSQL's own files.
+pub fn command_in_force(ctx: &PgContext) -> Option<String> {
+    let configured = restore_command(&ctx.config(), &ctx.cluster());
+    let state = ctx.archiving.state();
+    let configured = configured.filter(|text| !(state.has_own_restore && is_supplied(text)));
+    configured.or_else(|| state.included_restore.clone())
 }
 
 /// The `restore_command` that the agent configures on a standby.

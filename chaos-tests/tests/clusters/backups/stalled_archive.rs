@@ -135,10 +135,42 @@ fn a_switchover_ends_while_the_archive_is_slow() {
     goes_on(IS_SLOW, json!(true), Event::Switchover);
 }
 
-/// A copy has left timeline 2 in the archive, which hangs when the leader is killed.
 #[test]
 fn a_promotion_does_not_take_a_timeline_that_a_hanging_archive_has() {
-    scene(3, with_archive(json!("quorum")), async |scene| {
+    skips_a_hidden_timeline(false);
+}
+
+#[test]
+fn a_command_in_the_base_file_has_the_same_limit() {
+    skips_a_hidden_timeline(true);
+}
+
+/// Sets `restore_command` in each member's `postgresql.base.conf`.
+async fn set_in_base_files(scene: &Fixture) -> Result<()> {
+    for member in scene.cluster.members() {
+        let path = member.data_dir().join("postgresql.base.conf");
+        let text = std::fs::read_to_string(&path)?;
+        std::fs::write(path, format!("{text}restore_command = '{RESTORE}'\n"))?;
+    }
+    let reload = ["reload", chaos_tests::template::SCOPE, "--force"];
+    scene.cluster.ctl_ok(&reload).await?;
+    for member in scene.cluster.members() {
+        let is_set = "SELECT current_setting('restore_command') LIKE '%cp $a/%'";
+        member.sql_until(is_set, "t").await?;
+    }
+    Ok(())
+}
+
+/// A copy has left timeline 2 in the archive, which hangs when the leader is killed.
+fn skips_a_hidden_timeline(is_in_base_file: bool) {
+    let mut dynamic = with_archive(json!("quorum"));
+    if is_in_base_file {
+        dynamic["postgresql"]["recovery_conf"] = json!({});
+    }
+    scene(3, dynamic, async |scene| {
+        if is_in_base_file {
+            set_in_base_files(&scene).await?;
+        }
         let (archive, stray) = (archive(&scene)?, "1\t0/1000000\tof a copy\n");
         archive_segment(scene.member(0)?).await?;
         set(&scene, HANGS)?;

@@ -87,23 +87,8 @@ pub(super) async fn be_patient(
 
 /// The last `restore_command` in a configuration file.
 fn last_command(file: &str) -> Option<String> {
-    let is_command = |line: &&str| pgdata::conf_line::value_of(COMMAND, line).is_some();
-    let (_, quoted) = file.lines().rfind(is_command)?.split_once('\'')?;
-    let (mut command, mut rest) = (String::new(), quoted.chars().peekable());
-    loop {
-        command.push(match rest.next()? {
-            '\'' => match rest.next_if_eq(&'\'') {
-                Some(quote) => quote,
-                None => return Some(command),
-            },
-            '\\' => match rest.next()? {
-                'n' => '\n',
-                't' => '\t',
-                other => other,
-            },
-            other => other,
-        });
-    }
+    let mut lines = file.lines().rev();
+    lines.find_map(|line| pgdata::conf_line::text_of(COMMAND, line))
 }
 
 /// Replaces the error of a failed start if the archive has caused it.
@@ -128,6 +113,8 @@ mod tests {
     fn the_last_command_is_read_with_its_quotes() {
         let file = "restore_command = 'old'\nrestore_command = 'get ''a b'' \\\\ \"%p\"' # it's new\n#restore_command = 'x'\n";
         assert_eq!(last_command(file).as_deref(), Some(r#"get 'a b' \ "%p""#));
+        let escaped = last_command(r"Restore_Command 'a\0401\'\t'");
+        assert_eq!(escaped.as_deref(), Some("a 1'\t"));
         assert_eq!(last_command("work_mem = '1MB'"), None);
     }
 }

@@ -30,7 +30,7 @@ pub(crate) async fn of_start(
         let full = target_dir::full(&dir).map(|text| Diagnosis::new(Cause::DiskFull, text));
         full.or_else(|| fatal(&dir, began))
     });
-    let restore = waits::restore_command(&ctx.config(), &ctx.cluster());
+    let restore = waits::command_in_force(ctx);
     let found = match logged.await {
         Some(None) => match dry_run::obstacle(ctx, command).await {
             None => disk::on_disk(move || missing(&restore?)).await.flatten(),
