@@ -136,11 +136,11 @@ impl Haproxy {
 fn render(members: u16) -> String {
     let mut text = String::new();
     for line in SHIPPED.lines() {
-        let is_server = line.contains("server node");
+        let is_server = line.contains("server node") || line.contains("path /node");
         if !is_server || members == SHIPPED_MEMBERS {
             text.push_str(line);
             text.push('\n');
-        } else if line.contains("server node1 ") {
+        } else if line.contains("node1 ") {
             for index in 1..=members {
                 let server = line.replace("node1", &format!("node{index}"));
                 text.push_str(&server.replace("NODE1", &format!("NODE{index}")));

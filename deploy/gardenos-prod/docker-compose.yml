@@ -209,8 +209,8 @@ services:
       - ${STACK_DIRECTORY:-.}/runtime/haproxy:/etc/gardenos/haproxy:ro
       - ${STACK_DIRECTORY:-.}/certs/haproxy:/etc/gardenos/certs:ro
     sysctls:
-      # Close a connection after about 13 s without an acknowledgement, instead of 15 minutes.
-      net.ipv4.tcp_retries2: 5
+      # Close a connection after about 25 s without an acknowledgement, instead of 15 minutes. It survives 12 s.
+      net.ipv4.tcp_retries2: 6
     mem_limit: ${HAPROXY_MEMORY:-256m}
     cpus: ${HAPROXY_CPUS:-1}
     pids_limit: 64

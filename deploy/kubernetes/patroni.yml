@@ -57,7 +57,7 @@ postgresql:
     # The sessions of a lost node end within half a minute.
     tcp_keepalives_idle: 10
     tcp_keepalives_interval: 5
-    tcp_keepalives_count: 3
+    tcp_keepalives_count: 4
 
 # Backups. Put the three files into the directory `passwords`, beside this file.
 #garden:

@@ -259,12 +259,12 @@ async fn the_shipped_file_keeps_sessions_through_a_stall_and_follows_the_primary
     }
     let shipped = include_str!("../../../deploy/haproxy/haproxy.cfg");
     let _haproxy = spawn(shipped, &environment);
-    // Until its first check has passed, a server is "UP 1/5", and one failure takes it down.
+    // Until its first check has passed, a server is "UP 1/80", and one failure takes it down.
     wait_for(stats, &[("writes", "UP")]).await;
     let mut session = session_on(1, writes).await;
 
     primary.send_replace(None);
-    tokio::time::sleep(Duration::from_millis(3500)).await;
+    tokio::time::sleep(Duration::from_secs(10)).await;
     primary.send_replace(Some(1));
     wait_for(stats, &[("writes", "UP")]).await;
     assert_eq!(served_by(&mut session).await, Some(1), "after the stall");

@@ -130,7 +130,7 @@ postgresql:
     # would also disconnect a client that reads slowly, such as a dump into a pipe.
     tcp_keepalives_idle: 10
     tcp_keepalives_interval: 5
-    tcp_keepalives_count: 3
+    tcp_keepalives_count: 4
     # Log to the container's output. Statements are not logged, because they can contain passwords and user data.
     logging_collector: "off"
     log_line_prefix: "%m [%p] %q%u@%d "

@@ -1,6 +1,7 @@
 //! A leader is replaced when it is dead or cannot work, and not when it or its standbys stall briefly. Neither a
 //! replication client nor a query can hold up a switchover.
 
+mod outages;
 mod postmaster;
 mod sessions;
 mod sites;
