@@ -242,7 +242,8 @@ fn a_leader_that_was_fenced_while_its_agent_was_down_leads_again_if_nobody_else_
         nodes: 1,
         ..shape()
     };
-    let down = on(0, Kind::AgentCrash, SEC, 9 * SEC);
+    // The only member has a lease of two thirds of `ttl`.
+    let down = on(0, Kind::AgentCrash, SEC, 18 * SEC);
     scenario(&alone, &[down], |o| {
         o.reached("race-claim") && o.promotions == 1 && o.leader == Some(0)
     });
