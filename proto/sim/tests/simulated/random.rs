@@ -248,11 +248,22 @@ fn plans_that_failed_once_pass() {
     let mut nursery = Nursery::default();
     let mut failures = Vec::new();
     for (what, plan) in sim::regressions::plans() {
-        let outcome = run(&plan, &mut nursery, false);
-        if std::env::var_os("SIM_TELL").is_some() {
-            println!("{what}: {:?}", outcome.trace.reached);
+        let mut variants = vec![plan.clone()];
+        if plan.shape.patience < 4 {
+            // These plans were found with a shorter lease than any that can be set now. So they also run with the
+            // shortest one, and at half the speed.
+            let mut shortest = plan.clone();
+            shortest.shape.failsafe_off = false;
+            variants.extend([shortest, plan.stretched(2)]);
         }
-        failures.extend(outcome.failed.map(|why| format!("{what}: {why}")));
+        for (variant, plan) in variants.iter().enumerate() {
+            let outcome = run(plan, &mut nursery, false);
+            if std::env::var_os("SIM_TELL").is_some() {
+                println!("{what}: {:?}", outcome.trace.reached);
+            }
+            let failure = |why| format!("{what} (variant {variant}): {why}");
+            failures.extend(outcome.failed.map(failure));
+        }
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
