@@ -350,7 +350,9 @@ async fn carry_out_job(cx: &JobCx, job: &Job) -> Result<JobEnd, JobError> {
                 escalation: match why {
                     // The other site needs the shutdown checkpoint and all WAL before it.
                     StopReason::DemoteCluster => Escalation::Never,
-                    _ => Escalation::UntilWalEnds,
+                    StopReason::Shutdown => Escalation::UntilWalEnds,
+                    // Guarantee L2: in strict mode, the next leader's commits may wait for this member.
+                    _ => Escalation::Always,
                 },
                 tells_end: true,
             };

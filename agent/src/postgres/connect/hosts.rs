@@ -26,7 +26,7 @@ pub(crate) fn of_members(view: &ClusterView) -> BTreeSet<String> {
 
 /// The host of a member that is the upstream.
 pub(crate) fn host_of(upstream: &Upstream) -> Option<String> {
-    let Upstream::Member { conn_url, .. } = upstream else {
+    let (Upstream::Member { conn_url, .. } | Upstream::Voter { conn_url, .. }) = upstream else {
         return None;
     };
     let [(host, _)] = target::parse_url(conn_url)?.try_into().ok()?;

@@ -35,7 +35,7 @@ const IGNORED: [&str; 2] = ["logger", "stats collector"];
 /// When a stalled shutdown becomes an immediate one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Escalation {
-    /// In any phase. The server starts again in its role, and then archives its remaining WAL.
+    /// In any phase. The server starts again, and then it or its agent archives the remaining WAL.
     Always,
     /// Only until the shutdown checkpoint is written. No client waits for the archiver, whose work may not be resumed.
     UntilWalEnds,

@@ -1,10 +1,10 @@
-//! Restarts whose shutdown is slow or blocked.
+//! Restarts and stops whose shutdown is slow or blocked.
 
 use crate::postgres::{Node, TIMEOUT, as_postgres, clone_of, primary};
 use garden_agent::postgres::PgEvent;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use proto::core::seen::{Job, JobEnd, Phase, Upstream};
+use proto::core::seen::{Job, JobEnd, Phase, StopMode, StopReason, Upstream};
 use proto::ids::JobId;
 
 fn restart(node: &mut Node) -> JobId {
@@ -31,16 +31,22 @@ async fn rest_of_job(node: &mut Node) -> (Vec<Phase>, JobEnd) {
     (phases, end.expect("the job ends"))
 }
 
-/// Whether a restart becomes an immediate shutdown if each of five segments takes this long to archive.
-async fn escalates(port: u16, seconds: u32) -> bool {
+/// A primary with five segments that each take this long to archive.
+async fn with_backlog(port: u16, seconds: u32) -> Node {
     let extra = format!(
         "postgresql: {{pg_ctl_timeout: 10, parameters: {{archive_mode: 'on', archive_command: 'sleep {seconds}'}}}}"
     );
-    let mut a = primary("a", port, &extra).await;
+    let a = primary("a", port, &extra).await;
     for _ in 0..5 {
         a.query("SELECT pg_logical_emit_message(false, '', ''), pg_switch_wal()")
             .await;
     }
+    a
+}
+
+/// Whether its restart becomes an immediate shutdown.
+async fn escalates(port: u16, seconds: u32) -> bool {
+    let mut a = with_backlog(port, seconds).await;
     restart(&mut a);
     let (phases, end) = rest_of_job(&mut a).await;
     assert_eq!(end, JobEnd::Done);
@@ -55,6 +61,25 @@ fn a_restart_waits_for_an_archiver_that_advances() {
 #[test]
 fn a_restart_does_not_wait_for_an_archiver_that_hangs() {
     as_postgres(async { assert!(escalates(24360, 600).await) });
+}
+
+#[test]
+fn a_replaced_leader_does_not_wait_for_an_archiver_that_hangs() {
+    as_postgres(async {
+        let mut a = with_backlog(24365, 600).await;
+        a.start(Job::Stop {
+            mode: StopMode::Fast,
+            checkpoint_first: false,
+            timeout: None,
+            why: StopReason::Switchover,
+        });
+        let (phases, end) = rest_of_job(&mut a).await;
+        assert!(phases.contains(&Phase::StoppingImmediately), "{phases:?}");
+        assert!(
+            matches!(end, JobEnd::Stopped { shutdown: Some(_) }),
+            "{end:?}"
+        );
+    });
 }
 
 /// A suspended postmaster blocks the check of the configuration, the checkpoint and the shutdown.
