@@ -54,6 +54,10 @@ const MARKS: &[(&str, &str)] = &[
         "restore-given-up",
         "an agent ended a call of restore_command",
     ),
+    (
+        "archiver-given-up",
+        "an agent ended a shutdown that waited for the archive",
+    ),
     ("lookup-fails", "a WAL receiver had no address"),
     ("room-made", "a waiting session was terminated for a rewind"),
     ("reload-refused", "a reload was not carried out"),

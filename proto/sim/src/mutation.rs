@@ -85,7 +85,9 @@ mutations! {
     RequestsKept = "a request that cannot be executed now is executed much later",
     // Neighbours that stay broken.
     RestoreUnlimited = "PostgreSQL waits for restore_command without a limit",
+    ArchiverAwaited = "a replaced leader waits for its archiver without a limit",
     PinDisconnects = "a failed lookup changes the connection of a standby that streams",
+    VoterUnpinned = "a candidate needs DNS to fetch WAL from a voter",
     RejoinNeedsConnection = "a member needs a free connection of the leader to rejoin",
     // Data.
     WalEndUnread = "a rewound standby waits for a source that is gone",
@@ -116,13 +118,15 @@ impl Mutation {
         let random = match self {
             Self::VotersStayConnected => Some(Plan::of_seed(seed).with_unattended_primary(1)),
             Self::TimelineGuessed => Some(Plan::of_seed(seed).with_failed_measurements(1)),
-            Self::LimitsFixed => Some(Plan {
+            Self::VoterUnpinned => Some(Plan {
                 seed,
-                ..schedules::slow_promotions(3, "quorum")
+                ..schedules::commits_on_a_voter_without_dns()
             }),
-            Self::RestoreUnlimited | Self::PinDisconnects | Self::RejoinNeedsConnection => {
-                Some(Plan::of_seed(seed).with_lasting_conditions(1))
-            }
+            Self::RestoreUnlimited
+            | Self::ArchiverAwaited
+            | Self::LimitsFixed
+            | Self::PinDisconnects
+            | Self::RejoinNeedsConnection => Some(Plan::of_seed(seed).with_lasting_conditions(1)),
             Self::SenderTrusted => Some(Plan::isolated_with_foreigner(seed)),
             Self::TriedBackupTrusted => Some(Plan::of_seed(seed).with_tried_backup(1)),
             _ => None,

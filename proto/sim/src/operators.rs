@@ -223,12 +223,13 @@ impl World {
             // reveals.
             let by_hand =
                 later && self.checks.by_hand.contains_key(&n) && !self.differs_in_number(n);
+            let could_connect = self.now >= node.pg.wal_changed + self.time_to_connect();
             let asks = (!self.wipe || by_hand)
                 && !streams
                 && node.agent.as_ref().is_some_and(|a| {
                     let rule = a.m.last_rule.as_ref();
                     let stuck = matches!(rule, "diverged" | "left-alone")
-                        || later && matches!(rule, "following" | "wait-recopy")
+                        || later && could_connect && matches!(rule, "following" | "wait-recopy")
                         || later && node.pg.closed && self.is_ahead_of_reverted_primary(n);
                     let asked = a.o.requests.reinitialize.as_ref();
                     stuck && asked.is_none_or(|request| a.m.requests.is_copy_done(request.id))

@@ -53,7 +53,8 @@ impl World {
         let lingers = (0..self.nodes.len()).any(|n| self.waits_for_its_checkpoint(n));
         let excused =
             lingers || self.is_busy() || self.standby_leader().is_some() || self.lock_is_occupied();
-        if excused || !self.faults_are_clear_cut() || !self.has_good_candidate() {
+        let is_due = || self.faults_are_clear_cut() && self.has_good_candidate();
+        if excused || !(is_due() || self.only_the_primarys_agent_is_stopped()) {
             self.checks.writes_due_from = self.now;
         }
         let waited = self.now - self.checks.writes_due_from;
@@ -68,6 +69,16 @@ impl World {
             let why = self.leader().err().unwrap_or_default();
             self.fail(format!("L11: no commit for {} s: {why}", waited / SEC));
         }
+    }
+
+    /// A primary that was started by hand keeps its standbys, or they elect another.
+    fn only_the_primarys_agent_is_stopped(&self) -> bool {
+        let is_alone = |n| self.checks.started_alone.contains(&n) && self.nodes[n].pg.writable();
+        let mut lasting = self.hits.keys().map(|index| self.faults[*index].kind);
+        self.conditions.lasting.crowd.is_some()
+            && (0..self.nodes.len()).any(is_alone)
+            && (0..self.nodes.len()).all(|n| is_alone(n) || self.is_fit(n))
+            && lasting.all(|kind| kind == Kind::StartedAlone)
     }
 
     /// PostgreSQL stops waiting for its last standby only when an immediate checkpoint has ended (L8), and a rewind
@@ -171,7 +182,8 @@ impl World {
         let connected = fit.iter().all(|a| fit.iter().all(|b| linked(*a, *b)));
         let strict = self.config.is_synchronous() && self.config.synchronous_mode_strict;
         let streams = |n: &&usize| self.nodes[**n].pg.conn.is_some() || self.may_repair_itself();
-        let standbys = fit.iter().filter(streams).count();
+        let confirms = |n: &&usize| self.nodes[**n].pg.writable() || !self.name_is_taken(**n);
+        let standbys = fit.iter().filter(streams).filter(confirms).count();
         let enough = !strict || standbys > self.config.synchronous_node_count as usize;
         connected
             && enough

@@ -4,6 +4,7 @@ use super::super::clock::MS;
 use super::super::mutation::Mutation;
 use super::super::network::Plane;
 use super::super::postgres::{Branch, Disk, Run};
+use super::super::run::Archive;
 use super::super::world::World;
 use super::{JobRun, POLL, Stage};
 use proto::core::seen::{ControlState, DataDir, Failure, JobEnd, StopMode, Upstream};
@@ -216,6 +217,18 @@ impl World {
         }
     }
 
+    /// Whether a former primary still runs `archive_command` for the WAL that its rewind will remove.
+    fn archives_last_wal(&mut self, n: usize, run: &JobRun) -> bool {
+        let has_written = self.branches[self.nodes[n].disk.branch].writer == n;
+        let takes = self.conditions.lasting.archive.takes;
+        let until = self.now + takes.min(Archive::STORE_LIMIT);
+        let (until, _) = run.asked.unwrap_or((until, false));
+        if let Some(run) = self.agent(n).job.as_mut() {
+            run.asked = Some((until, false));
+        }
+        has_written && self.now < until
+    }
+
     pub fn rewind(&mut self, n: usize, run: &JobRun, stage: Stage, source: &Upstream) {
         let found = self.source(n, source).filter(|s| {
             let theirs = &self.nodes[*s];
@@ -256,6 +269,9 @@ impl World {
                 let Some(source) = found else {
                     return self.end_job(n, unavailable());
                 };
+                if self.archives_last_wal(n, run) {
+                    return self.next(n, POLL, Stage::Halted);
+                }
                 self.nodes[n].disk.signal = false;
                 self.nodes[n].disk.dir = DataDir::Unfinished("rewind".into());
                 let wait =

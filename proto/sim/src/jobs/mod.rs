@@ -6,10 +6,12 @@ mod data;
 use super::clock::{MS, SEC, T, nanos};
 use super::mutation::Mutation;
 use super::postgres::Run;
+use super::run::Archive;
 use super::world::{ToAgent, World};
 use crate::trace::Tag;
 use proto::core::seen::{
-    ControlState, DataDir, Failure, Finished, Job, JobEnd, Phase, RunningJob, StopMode, Upstream,
+    ControlState, DataDir, Failure, Finished, Job, JobEnd, Phase, RunningJob, StopMode, StopReason,
+    Upstream,
 };
 use proto::ids::JobId;
 use proto::wal::{Lsn, Timeline};
@@ -40,7 +42,7 @@ pub struct JobRun {
     limit: T,
     /// Whether the job was ordered while the guardian had a deadline for killing PostgreSQL.
     bounded: bool,
-    /// When the request to the archive before a promotion ends, and whether with a response.
+    /// When the request to the archive before a promotion or a rewind ends, and whether with a response.
     asked: Option<(T, bool)>,
 }
 
@@ -241,7 +243,13 @@ impl World {
         if !self.nodes[n].pg.lives() {
             return true;
         }
-        if run.until.is_some_and(|until| self.now >= until) {
+        // The agent ends a stalled shutdown (`agent/src/postgres/jobs/blockers.rs`), or its service manager does.
+        let escalates = run.until.is_none() && !self.awaits_archiver(run);
+        let is_over = |since: &mut T| escalates && self.now >= *since + Archive::STORE_LIMIT;
+        if (self.nodes[n].pg.archiver_hangs_since.take_if(is_over)).is_some() {
+            self.cover("archiver-given-up");
+            self.quit(n, 10 * MS);
+        } else if run.until.is_some_and(|until| self.now >= until) {
             let until = Some(self.now + 6 * SEC);
             if let Some(run) = self.agent(n).job.as_mut() {
                 run.until = until;
@@ -255,6 +263,11 @@ impl World {
         }
         self.next(n, POLL, Stage::Halting);
         false
+    }
+
+    fn awaits_archiver(&self, run: &JobRun) -> bool {
+        self.has(Mutation::ArchiverAwaited)
+            && matches!(run.job, Job::Stop { why, .. } if why != StopReason::Shutdown)
     }
 
     /// Reports the end of WAL once the shutdown checkpoint is written, and PostgreSQL only archives and sends WAL.

@@ -59,6 +59,13 @@ impl World {
         }
     }
 
+    /// How long the archive and DNS may keep a running standby from its stream.
+    pub fn time_to_connect(&self) -> T {
+        let lasting = self.conditions.lasting;
+        let limit = nanos(self.config.native.patience.duration());
+        3 * lasting.archive.takes.min(limit) + lasting.lookup.unwrap_or(0)
+    }
+
     fn has_restore_command(&self, n: usize) -> bool {
         self.archives || self.nodes[n].restore_hangs > 0
     }

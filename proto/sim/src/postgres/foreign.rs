@@ -47,6 +47,11 @@ impl World {
         self.foreigner_streams();
     }
 
+    /// Whether the client uses this member's name, so that no leader may count the member's confirmations.
+    pub fn name_is_taken(&self, n: usize) -> bool {
+        self.foreigner.as_ref().is_some_and(|f| f.name == n)
+    }
+
     /// The client, if it is connected to this server.
     fn foreigner_at(&self, n: usize) -> Option<(&Foreigner, u32)> {
         let foreigner = self.foreigner.as_ref().filter(|f| f.source == n)?;

@@ -25,8 +25,10 @@ impl World {
 
     /// Whether a new WAL receiver looks up its upstream in vain.
     pub(super) fn lookup_fails(&mut self, n: usize) -> bool {
+        let omits_voters = self.has(Mutation::VoterUnpinned);
         let pg = &mut self.nodes[n].pg;
-        let has_address = pg.is_pinned && matches!(pg.upstream, Upstream::Member { .. });
+        let is_omitted = omits_voters && matches!(pg.upstream, Upstream::Voter { .. });
+        let has_address = pg.is_pinned && !is_omitted;
         let Some(takes) = self.conditions.lasting.lookup.filter(|_| !has_address) else {
             return false;
         };

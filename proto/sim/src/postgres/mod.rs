@@ -67,6 +67,8 @@ pub struct Pg {
     /// `primary_conninfo` has the upstream's address, and not only its name.
     pub is_pinned: bool,
     pub looks_up_until: T,
+    /// Since when the shutdown has waited for an `archive_command` that never returns.
+    pub archiver_hangs_since: Option<T>,
     pub conn: Option<u32>,
     /// Since when the WAL receiver has been connecting. It waits for ever if the source never responds.
     pub hanging: Option<T>,
@@ -138,6 +140,7 @@ impl Pg {
             unfetched: Default::default(),
             is_pinned: false,
             looks_up_until: 0,
+            archiver_hangs_since: None,
             conn: None,
             hanging: None,
             hangs_on: None,
@@ -515,7 +518,10 @@ impl World {
         // Then the archiver continues until everything is archived.
         let behind = self.nodes[n].slow_until > self.now;
         let archives = if behind { 6 * SEC } else { 0 };
-        self.pg_after(n, 5 * MS + archives, Step::Exit);
+        match self.conditions.lasting.archive.delays_shutdown() {
+            Some(delay) => self.pg_after(n, 5 * MS + archives + delay, Step::Exit),
+            None => self.nodes[n].pg.archiver_hangs_since = Some(self.now),
+        }
     }
 
     /// A primary exits when every connected walsender has sent everything.

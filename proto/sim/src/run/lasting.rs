@@ -28,6 +28,23 @@ impl Archive {
         fails: true,
     };
 
+    /// How long an agent waits for one `archive_command`: in a shutdown, and again before a rewind.
+    pub const STORE_LIMIT: T = 60 * SEC;
+
+    /// How long a primary's archiver runs after the shutdown checkpoint, if it ends. It tries a file three times.
+    pub fn delays_shutdown(self) -> Option<T> {
+        match self {
+            Self::HANGS => None,
+            Self { takes, fails: true } => Some(3 * takes + 2 * SEC),
+            Self { takes, .. } => Some(takes),
+        }
+    }
+
+    /// How much later a former primary may rejoin.
+    pub(super) fn delays_rejoining(self) -> T {
+        self.delays_shutdown().unwrap_or(Self::STORE_LIMIT) + self.takes.min(Self::STORE_LIMIT)
+    }
+
     fn broken(rng: &mut fastrand::Rng) -> Self {
         let (millis, fails) = match rng.u32(0..6) {
             0 => (rng.u64(200..4_000), false),
@@ -114,8 +131,9 @@ impl Plan {
         }
         let ends = self.faults.iter().map(|fault| fault.at + fault.lasts);
         let end = ends.max().unwrap_or(0) + TAIL;
-        for fault in self.faults.iter_mut().filter(|f| f.kind == Kind::Foreigner) {
-            fault.lasts = end;
+        let lasts = |fault: &&mut Fault| matches!(fault.kind, Kind::Foreigner | Kind::StartedAlone);
+        for fault in self.faults.iter_mut().filter(lasts) {
+            fault.lasts = end - fault.at;
         }
         if rng.u32(0..4) == 0 {
             self.stop_an_agent(rng, end);

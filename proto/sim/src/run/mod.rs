@@ -319,7 +319,8 @@ fn settle(world: &mut World, plan: &Plan) {
         quarantine
     };
     let nameless = wiped || plan.birth;
-    let first = world.patience() + more_patience(world, plan) + 2 * quarantine;
+    let archiver = plan.conditions.lasting.archive.delays_rejoining();
+    let first = world.patience() + more_patience(world, plan) + 2 * quarantine + archiver;
     let all = first + 45 * SEC;
     let mut leader_since = None;
     while world.failed.is_none() {

@@ -9,6 +9,7 @@ mod foreigners;
 mod giving_way;
 mod hold;
 mod large;
+mod lasting;
 mod leftovers;
 mod mutations;
 mod older_disks;

@@ -1,0 +1,75 @@
+//! Writes continue while a neighbour stays broken. Each plan fails with a former rule. Member 0 is the first leader.
+
+use crate::fixed::with_seeds;
+use sim::clock::SEC;
+use sim::defects::schedules;
+use sim::faults::Kind::*;
+use sim::mutation::Mutation;
+use sim::run::presets::USUAL;
+use sim::run::{Archive, Crowd, Nursery, Plan, Shape, run};
+
+fn strict_pair() -> Shape {
+    Shape {
+        strict: true,
+        ..Shape::of(&USUAL, 2, "quorum")
+    }
+}
+
+fn with_hanging_archive(mut plan: Plan) -> Plan {
+    plan.conditions.lasting.archive = Archive::HANGS;
+    plan.archive = true;
+    plan
+}
+
+#[track_caller]
+fn fails_only_with(mutation: Mutation, mut plan: Plan) {
+    with_seeds(5, plan.clone(), |run| run.lost == 0);
+    plan.mutation = Some(mutation);
+    let mut nursery = Nursery::default();
+    let fails = (0..20).any(|seed| {
+        plan.seed = seed;
+        run(&plan, &mut nursery, false).failed.is_some()
+    });
+    assert!(fails, "passes with {mutation:?}");
+}
+
+#[test]
+fn the_leader_changes_while_the_archive_hangs() {
+    for kind in [PgCrash, Switchover, PowerLoss] {
+        let plan = Plan::written(Shape::of(&USUAL, 3, "quorum"), &[(kind, 0, 0, 20_000)]);
+        fails_only_with(Mutation::RestoreUnlimited, with_hanging_archive(plan));
+    }
+}
+
+#[test]
+fn a_replaced_leader_rejoins_although_its_archiver_hangs() {
+    let plan = Plan::written(strict_pair(), &[(Switchover, 0, 0, 1_000)]);
+    fails_only_with(Mutation::ArchiverAwaited, with_hanging_archive(plan));
+}
+
+#[test]
+fn commits_do_not_wait_when_dns_fails_and_the_archive_needs_it() {
+    let faults = [(WatchLost, 1, 10_000, 1)];
+    let mut plan = Plan::written(Shape::of(&USUAL, 3, "quorum"), &faults);
+    plan.conditions.lasting.lookup = Some(5 * SEC);
+    fails_only_with(Mutation::PinDisconnects, with_hanging_archive(plan));
+}
+
+#[test]
+fn a_candidate_fetches_wal_from_a_voter_without_dns() {
+    let plan = schedules::commits_on_a_voter_without_dns();
+    fails_only_with(Mutation::VoterUnpinned, plan);
+}
+
+#[test]
+fn the_only_standby_rejoins_a_leader_whose_connections_wait_for_it() {
+    for crowd in [Crowd::Users, Crowd::Superusers] {
+        let shape = Shape {
+            wipe: true,
+            ..strict_pair()
+        };
+        let mut plan = Plan::written(shape, &[(Isolate, 0, 0, 60_000)]);
+        plan.conditions.lasting.crowd = Some(crowd);
+        fails_only_with(Mutation::RejoinNeedsConnection, plan);
+    }
+}
