@@ -71,7 +71,7 @@ mutations! {
     FailsafeForgotten = "a member takes over despite its failsafe grant",
     OnlyListedAsked = "a member is not asked while the write that lists it has no response",
     ListShrinks = "by default a member leaves the list with its key, and a lone leader continues",
-    GrantWithoutStream = "a standby gives a failsafe grant to a leader that it does not follow",
+    GrantWithoutStream = "a standby gives a failsafe grant to a leader that it does not follow, which then never gives up",
     PauseBreaksGrant = "in pause a named member takes over in spite of its grant",
     // Identity of members, and a restored etcd.
     NamesakeTrusted = "a record with our name is ours, wherever it was written",

@@ -8,7 +8,7 @@ mod shapes;
 use super::clock::{MS, T};
 use super::faults::{Fault, Kind};
 use super::mutation::Mutation;
-use super::run::{Conditions, Nursery, Plan, Shape};
+use super::run::{Nursery, Plan, Shape};
 use proto::config::ClusterConfig;
 use shapes::*;
 
@@ -16,7 +16,6 @@ use shapes::*;
 struct Aim<'r> {
     rng: &'r mut fastrand::Rng,
     faults: Vec<Fault>,
-    conditions: Conditions,
     config: ClusterConfig,
     /// The primary, and its standbys.
     p: usize,
@@ -115,13 +114,6 @@ fn late_claims(aim: &mut Aim<'_>) {
     aim.on(Kind::Shutdown, aim.p, (800, 15_000));
     let frozen = aim.ms(2_000, 4_800);
     aim.on_primary(Kind::AgentFreeze, (frozen, 6_000), 0);
-}
-
-/// The standbys disconnect from an unreachable primary, which becomes reachable again a moment later.
-fn back_at_once(aim: &mut Aim<'_>) {
-    aim.on(Kind::AgentFreeze, aim.p, (100, 9_000));
-    let flap = aim.ms(1_700, 2_700);
-    aim.on(Kind::FlapPg, aim.p, (100, flap));
 }
 
 /// The primary's agent is frozen, and only one standby still streams from the primary.
@@ -241,16 +233,6 @@ fn restart_goes_on(aim: &mut Aim<'_>) {
     aim.on_primary(Kind::LoopStall, (hangs, 14_000), 0);
 }
 
-/// The primary's machine freezes while the standbys disconnect from it and one of them takes over. It resumes before
-/// its lease expires. etcd has been wiped meanwhile.
-fn emptied_meanwhile(aim: &mut Aim<'_>) {
-    let (from, lasts) = (aim.ms(200, 2_000), aim.ms(2_600, 5_000));
-    aim.on(Kind::NodeFreeze, aim.p, (from, lasts));
-    let back = from + lasts;
-    let emptied = aim.ms(from + 2_300, back);
-    aim.on(Kind::EtcdWiped, 0, (emptied, 1_000));
-}
-
 /// A standby is promoted manually, and stopped. etcd is wiped, and the agents that knew the real leader are restarted.
 fn emptied_after_a_hand(aim: &mut Aim<'_>) {
     aim.on(Kind::PromotedByHand, aim.a, (300, 1_000));
@@ -301,12 +283,10 @@ fn family(mutation: Mutation) -> Option<(Shape, Family)> {
         Mutation::TimelineWithoutCompare => (PLAIN, unseen_timeline),
         Mutation::TimelineNumberOnly => (PLAIN, unseen_by_hand),
         Mutation::StartUnbounded => (PLAIN, restart_goes_on),
-        Mutation::EpochUntold => (FENCED, emptied_meanwhile),
         Mutation::HandPromotionTrusted => (FENCED_UNREPAIRED, emptied_after_a_hand),
         Mutation::ConnectedUncompared => (FENCED_AT_ONCE, tail_of_the_old),
         Mutation::QuorumOneShort => (FENCED, out_of_sight),
         Mutation::LowerBoundTrusted => (FENCED, site_without_power),
-        Mutation::StreamNotCut => (FENCED, back_at_once),
         Mutation::NamesUnproved => (SYNCHRONOUS, lagging_successor),
         Mutation::NamesEmptyAtPromotion => (QUORUM, alone_after_promotion),
         Mutation::FailsafeMajority => (FAILSAFE, heard_by_one),
@@ -346,7 +326,6 @@ pub fn plan(mutation: Mutation, seed: u64, nursery: &mut Nursery) -> Option<Plan
     let mut aim = Aim {
         rng: &mut rng,
         faults: Vec::new(),
-        conditions: Conditions::default(),
         config: ClusterConfig::parse(&shape.document()),
         p,
         a: standbys.first().copied().unwrap_or(p),
@@ -359,7 +338,7 @@ pub fn plan(mutation: Mutation, seed: u64, nursery: &mut Nursery) -> Option<Plan
         shape,
         birth,
         archive: mutation == Mutation::LatestTimeline,
-        conditions: aim.conditions,
+        conditions: Default::default(),
         mutation: Some(mutation),
     };
     Some(plan.stretched(stretch))

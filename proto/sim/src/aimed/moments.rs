@@ -23,6 +23,8 @@ pub fn family(mutation: Mutation) -> Option<(Shape, Family)> {
         Mutation::CutOffWithoutCompare => (usual, late_cut_off),
         // With rewind or reinitialization, the old primary would be on the right timeline again by then.
         Mutation::LsnOrderOnly => (FENCED_UNREPAIRED, longer_and_older),
+        Mutation::StreamNotCut => (FENCED, back_at_once),
+        Mutation::EpochUntold => (FENCED, emptied_meanwhile),
         Mutation::GrantWithoutStream => (SYNCHRONOUS, standbys_restart),
         _ => return None,
     };
@@ -89,18 +91,32 @@ fn late_renewal(aim: &mut Aim<'_>) {
     aim.mute(aim.p, (from + muted + open, lasts));
 }
 
-/// A primary that was replaced while it was isolated writes `/sync` again as soon as it reconnects. Only behind a
-/// firewall that rejects packets is it replaced before it stops by itself.
+/// The leader's write of `/sync` is delayed, and the leader dies and is replaced meanwhile.
 fn late_key(aim: &mut Aim<'_>) {
-    aim.conditions.rejecting = true;
-    let away = aim.ms(2_500, 3_200);
+    let (crash, slow) = (aim.ms(200, 900), aim.ms(60, 200));
     // The crash gives the primary a standby to remove from `/sync`.
-    let crash = away - aim.ms(200, 300);
     aim.on(Kind::PgCrash, aim.a, (crash, 100));
-    // That standby does not learn of the next leader, and acknowledges for the old one.
-    aim.on(Kind::AgentFreeze, aim.a, (away, 6_000));
-    let lasts = aim.ms(500, aim.config.native.patience.0 / 2);
-    aim.fault(Kind::Isolate, aim.p, aim.p, (away, lasts), 1);
+    aim.slow_etcd((crash + 10, slow), 2_499);
+    aim.on(Kind::AgentCrash, aim.p, (crash + slow, 9_000));
+    aim.on(Kind::PgCrash, aim.p, (crash + slow, 100));
+}
+
+/// The standbys disconnect from an unreachable primary, which becomes reachable again a moment later.
+fn back_at_once(aim: &mut Aim<'_>) {
+    let (from, silence) = aim.lengthen_lease();
+    aim.on(Kind::AgentFreeze, aim.p, (from, 2 * silence));
+    let flap = silence + aim.ms(0, 1_200);
+    aim.on(Kind::FlapPg, aim.p, (from, flap));
+}
+
+/// The primary's machine freezes while the standbys disconnect from it and one of them takes over. It resumes before
+/// its lease expires. etcd has been wiped meanwhile.
+fn emptied_meanwhile(aim: &mut Aim<'_>) {
+    let (from, silence) = aim.lengthen_lease();
+    let lasts = silence + aim.ms(1_100, 3_000);
+    aim.on(Kind::NodeFreeze, aim.p, (from, lasts));
+    let emptied = from + aim.ms(silence + 800, lasts);
+    aim.on(Kind::EtcdWiped, 0, (emptied, 1_000));
 }
 
 /// One standby publishes a cut-off (it has disconnected from the primary), then reaches the primary again and withdraws
@@ -109,14 +125,16 @@ fn crossing(aim: &mut Aim<'_>) {
     let (from, silence) = aim.lengthen_lease();
     let lasts = 2 * silence;
     aim.on(Kind::CutEtcd, aim.p, (from, lasts));
-    let parted = silence + aim.ms(600, 1_200);
-    aim.part(aim.b, (from, parted));
-    // The primary must not miss both standbys for the whole silence, and the second must give no failsafe grant.
-    aim.cut(Kind::CutAgents, aim.p, aim.a, (from + 1_800, lasts));
-    let gone = aim.ms(1_800, 3_200);
+    // A running agent would stop the primary when the first standby disconnects.
+    let frozen = silence + aim.ms(600, 1_000);
+    aim.on(Kind::AgentFreeze, aim.p, (from, frozen));
+    let parted = silence + aim.ms(1_200, 2_500);
+    aim.cut(Kind::CutPg, aim.p, aim.b, (from, parted));
+    aim.cut(Kind::CutAgents, aim.p, aim.a, (from, lasts));
+    let gone = aim.ms(1_700, 2_700);
     aim.cut(Kind::CutPg, aim.p, aim.a, (from + gone, lasts));
-    let most = aim.ms(500, 2_499);
-    let slow = (from + silence + aim.ms(2_400, 3_400), aim.ms(200, 1_500));
+    let most = aim.ms(500, 1_500);
+    let slow = (from + silence + aim.ms(2_300, 3_100), aim.ms(1_000, 2_500));
     aim.slow_etcd(slow, most);
 }
 

@@ -48,9 +48,20 @@ impl World {
                 Op::Put {
                     key: Key::Status, ..
                 } if txn.then.len() == 1 => by.into_iter().for_each(|n| self.status_published(n)),
+                Op::Put { key: Key::Sync, .. } if txn.then.len() == 1 => {
+                    by.into_iter().for_each(|n| self.sync_written(n));
+                }
                 Op::Delete(Key::Leader) => self.released(by, "deleted /leader"),
                 Op::Put { .. } | Op::Delete(_) => {}
             }
+        }
+    }
+
+    /// Apart from a change of the leader, only the holder of the lock may say who has all commits.
+    fn sync_written(&mut self, n: usize) {
+        let is_another = |m: &usize| self.names[*m] != self.names[n];
+        if let Some(m) = self.lock_holder().filter(is_another) {
+            self.fail(format!("S3: n{n} wrote /sync while n{m} holds the lock"));
         }
     }
 
