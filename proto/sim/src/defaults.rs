@@ -1,7 +1,8 @@
 //! The defaults of synchronous commits: how the simulated agents apply them, and what the checks expect of them.
 
+use crate::mutation::Mutation;
 use crate::world::World;
-use proto::config::{ClusterConfig, MODE_KEY, SyncMode};
+use proto::config::{ClusterConfig, CrossSite, MODE_KEY, SyncMode};
 use proto::core::judge::defaults;
 use serde_json::{Map, Value};
 
@@ -20,13 +21,16 @@ impl World {
     /// What the agent does before each decision.
     pub(crate) fn apply_defaults(&mut self, n: usize) {
         let is_present_version = !self.nodes[n].patroni && !self.nodes[n].first_version;
+        let fills_in = self.has(Mutation::LocalFillsIn);
         let agent = self.agent(n);
         let changed = defaults::changed(&agent.o, &agent.s);
         if let Some(cluster) = changed.filter(|_| is_present_version) {
             agent.s.cluster = cluster;
         }
         if !is_present_version {
-            agent.s.cluster.synchronous_cross_site = proto::config::CrossSite::Any;
+            agent.s.cluster.synchronous_cross_site = CrossSite::Any;
+        } else if fills_in {
+            agent.s.cluster.synchronous_cross_site = CrossSite::PreferRemote;
         }
         let leader = agent
             .o

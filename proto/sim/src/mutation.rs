@@ -66,6 +66,7 @@ mutations! {
     NamesEmptyAtPromotion = "a promotion leaves synchronous_standby_names empty",
     SenderTrusted = "any WAL sender with a member's name counts as that member",
     UnreadyIgnored = "clients are let in while recovered WAL is not on a quorum",
+    LocalFillsIn = "under strict remote_only a standby in the leader's site fills in",
     // Failsafe mode.
     FailsafeMajority = "one member's failsafe grant counts for all members",
     FailsafeForgotten = "a member takes over despite its failsafe grant",
@@ -127,6 +128,7 @@ impl Mutation {
             | Self::LimitsFixed
             | Self::PinDisconnects
             | Self::RejoinNeedsConnection => Some(Plan::of_seed(seed).with_lasting_conditions(1)),
+            Self::LocalFillsIn => Some(Plan::remote_only_with_losses(seed)),
             Self::SenderTrusted => Some(Plan::isolated_with_foreigner(seed)),
             Self::TriedBackupTrusted => Some(Plan::of_seed(seed).with_tried_backup(1)),
             _ => None,
