@@ -100,3 +100,23 @@ fn a_promotion_by_hand_is_remembered_after_a_failed_rewind_and_until_the_standby
         assert_eq!(stored.by_hand.is_some(), !streams);
     }
 }
+
+/// With the history file alone, PostgreSQL would replay the old leader's last archived segment beyond the switch point.
+#[test]
+fn a_standby_uses_the_archive_again_only_on_the_leaders_timeline() {
+    let is_off = |timeline| {
+        let leader = member("node1", "primary")
+            .1
+            .replace(r#""timeline":1"#, r#""timeline":2"#);
+        let standby = scene("node2", json!({}), json!({})).key("members/node1", Some(&leader));
+        let standby = standby.with(|scene| {
+            let history = TimelineHistory::parse(Timeline(2), "1\t0/64\tno recovery target\n");
+            scene.o.postgres.history = Some((history.expect("a history"), "then".into()));
+            if let Sql::Sample(sample) = &mut scene.o.postgres.sql {
+                (sample.has_restore_command, sample.timeline) = (true, Some(Timeline(timeline)));
+            }
+        });
+        standby.decide().0.standing.archive_off
+    };
+    assert_eq!([1, 2].map(is_off), [true, false]);
+}

@@ -93,22 +93,64 @@ fn a_primary_that_diverged_during_a_batch_job_rejoins_despite_its_archive() {
     });
 }
 
+/// node1 archives WAL that no standby has received.
+async fn archives_alone_and_is_lost(scene: &Fixture) -> Result<()> {
+    let leader = scene.member(0)?;
+    scene.cut_off(0)?;
+    leader.sql(UNACKNOWLEDGED).await?;
+    let segment = leader
+        .sql("SELECT pg_walfile_name(pg_switch_wal())")
+        .await?;
+    leader
+        .sql_until("SELECT last_archived_wal FROM pg_stat_archiver", &segment)
+        .await?;
+    leader.lose()?;
+    Ok(())
+}
+
 #[test]
 fn an_archive_that_is_ahead_of_the_new_leader_makes_no_standby_diverge() {
     let mut dynamic = with_archive();
     dynamic["postgresql"]["use_pg_rewind"] = json!(false);
     scene(3, dynamic, async |scene| {
         scene.lists("node2,node3").await?;
-        let leader = scene.member(0)?;
-        scene.cut_off(0)?;
-        leader.sql(UNACKNOWLEDGED).await?;
-        let segment = leader
-            .sql("SELECT pg_walfile_name(pg_switch_wal())")
+        archives_alone_and_is_lost(&scene).await?;
+        scene.recovers_without_loss().await
+    });
+}
+
+/// A distant standby gets the history file some round trips before it streams on the new timeline.
+#[test]
+fn a_standby_that_has_only_the_new_history_file_does_not_replay_the_old_leaders_archive() {
+    let mut dynamic = with_archive();
+    dynamic["postgresql"]["use_pg_rewind"] = json!(false);
+    scene(3, dynamic, async |scene| {
+        scene.lists("node2,node3").await?;
+        for (one, other) in [(1, 2), (2, 1)] {
+            scene
+                .network
+                .block(one, scene.member(other)?.postgres_port)?;
+        }
+        archives_alone_and_is_lost(&scene).await?;
+        let names = ["node2", "node3"];
+        let is_new = |leader: &Value| names.iter().any(|name| leader == name);
+        let name = scene
+            .cluster
+            .key_until("leader", "a new leader", is_new)
             .await?;
+        let (leader, standby) = if name == "node2" { (1, 2) } else { (2, 1) };
+        let (leader, standby) = (scene.member(leader)?, scene.member(standby)?);
         leader
-            .sql_until("SELECT last_archived_wal FROM pg_stat_archiver", &segment)
+            .sql_until("SELECT pg_is_in_recovery()::text", "false")
             .await?;
-        leader.lose()?;
+        let file = "pg_wal/00000002.history";
+        std::fs::copy(leader.data_dir().join(file), standby.data_dir().join(file))?;
+        std::fs::set_permissions(
+            standby.data_dir().join(file),
+            PermissionsExt::from_mode(0o666),
+        )?;
+        sleep(Duration::from_secs(8)).await;
+        scene.network.heal()?;
         scene.recovers_without_loss().await
     });
 }

@@ -1,7 +1,9 @@
 //! The archive may hold WAL of the old primary that its successor lacks. A standby that replayed it would diverge, so
-//! `restore_command` is off from a change of leader until the standby has the history file of the new timeline.
+//! `restore_command` is off from a change of leader until the standby is on the new timeline. Its history file is not
+//! enough: while the archive lacks the first segment of that timeline, PostgreSQL takes the old timeline's segment of the
+//! same number, and replays it beyond the switch point.
 //!
-//! The worst case: a standby that cannot connect to the new primary uses the archive `ttl` later.
+//! The worst case: a standby that cannot stream from the new primary uses the archive `ttl` later.
 
 use super::{older_data, standing, upstream};
 use crate::core::judge::remedy::divergence;
@@ -13,18 +15,9 @@ use crate::dcs::MemberRecord;
 /// Sets [`Context::archive_off`].
 pub fn take_note(cx: &mut Context) {
     let leader = leader(cx);
-    let file = cx
-        .seen
-        .postgres
-        .history
-        .as_ref()
-        .filter(|(file, _)| !file.switches.is_empty());
-    let known = cx
-        .sample()
-        .and_then(|sample| sample.timeline)
-        .max(file.map(|(file, _)| file.timeline));
+    let known = cx.sample().and_then(|sample| sample.timeline);
     let lacks = leader.is_some_and(|leader| leader.is_primary() && leader.timeline > known);
-    let waited = cx.memory.stream.lacks_history(lacks, cx.seen.now);
+    let waited = cx.memory.stream.lacks_timeline(lacks, cx.seen.now);
     let promotes =
         leader.is_some_and(|leader| matches!(leader.role.as_deref(), Some("replica" | "promoted")));
     cx.archive_off = promotes

@@ -13,7 +13,7 @@ pub struct Stream {
     moved_at: MonoTime,
     /// Since when the leader is known to have WAL beyond `position`.
     behind_since: Option<MonoTime>,
-    /// Since when a promoted leader has had a timeline whose history we lack.
+    /// Since when a promoted leader has had a timeline that we have not reached.
     history_due_since: Option<MonoTime>,
 }
 
@@ -37,8 +37,8 @@ impl Stream {
             .map_or(Duration::ZERO, |since| now.since(since))
     }
 
-    /// Notes whether we lack the history of the primary's timeline, and returns for how long.
-    pub fn lacks_history(&mut self, lacks: bool, now: MonoTime) -> Option<Duration> {
+    /// Notes whether we have yet to reach the primary's timeline, and returns for how long.
+    pub fn lacks_timeline(&mut self, lacks: bool, now: MonoTime) -> Option<Duration> {
         self.history_due_since = lacks.then(|| self.history_due_since.unwrap_or(now));
         self.history_due_since.map(|since| now.since(since))
     }
