@@ -128,3 +128,40 @@ fn the_release_counts_an_abort_unless_the_primary_has_worked() {
     };
     assert_eq!([7, 8].map(released_with), [Some(3), Some(0)]);
 }
+
+/// node1's lease has run out in a pause, whose end it saw this many seconds ago.
+fn resumed(seconds: u64) -> Fixture {
+    leader(Aborts::default(), "{}", json!({})).with(|scene| {
+        scene.o.guardian.armed = None;
+        scene.o.dcs.held.as_mut().expect("a lease").sent_at = ago(40);
+        scene.m.paused_at = Some(ago(seconds));
+    })
+}
+
+#[test]
+fn a_primary_without_a_rival_takes_the_lock_again_when_a_pause_ends() {
+    let (decision, _) = resumed(0).decide();
+    let written = |key: Key| {
+        let mut writes = decision.actions.iter().filter_map(|action| match action {
+            Action::Write { txn, .. } => Some(txn),
+            _ => None,
+        });
+        let txn = writes.find(|txn| txn.then.iter().any(|op| *op.key() == key));
+        format!("{:?}", txn.expect("a write"))
+    };
+    assert!(written(Key::Record).contains("Unchanged(Record"));
+    // Otherwise a standby could win the race for the lock while our primary has no deadline.
+    assert!(written(Key::Member("node1".into())).contains(r#"\"pause\":true"#));
+
+    let is_stopped = |scene: Fixture| matches!(scene.job().1, Some(Job::Stop { .. }));
+    assert_eq!([3, 4].map(resumed).map(is_stopped), [false, true]);
+    assert!(!is_stopped(
+        resumed(0).with(|scene| scene.o.dcs.confirmed = false)
+    ));
+    let rival = record("node2", "held").to_string();
+    assert!(is_stopped(resumed(0).key("record", Some(&rival))));
+    // etcd was restored, and names us again.
+    assert!(is_stopped(
+        resumed(0).with(|scene| scene.m.epoch_seen = Epoch(4))
+    ));
+}

@@ -17,7 +17,6 @@ fn a_promotion_ends_although_all_members_promote_slowly() {
 
 /// The leader's lease has run out in the pause, and no other member has taken the lock.
 #[test]
-#[ignore = "the primary is still stopped"]
 fn a_primary_without_a_rival_keeps_running_when_the_pause_ends_as_it_returns() {
     for sync in ["off", "on", "quorum"] {
         for (isolated, resumed) in [

@@ -131,11 +131,17 @@ impl Checked<'_> {
             .unlocked_since()
             .map(|since| since.max(m.paused_at.unwrap_or(since)));
         let reclaims = since.is_some_and(|since| o.dcs.confirmed && o.now < since + retry);
+        // After a pause, the owner of `/record` may also wait for etcd or for a renewal.
+        let record = o.dcs.view.as_ref().and_then(|view| view.record.as_ref());
+        let resumes = record.is_some_and(|entry| entry.record.owner == s.me)
+            && m.paused_at
+                .is_some_and(|at| o.now < at + retry.min(s.cluster.native.patience.duration()));
         let arms = d.standing.lease_until.is_some() && m.fencing.is_arming(o.now);
         o.guardian.armed.is_some()
             || arms
             || stops
             || reclaims
+            || resumes
             || self.orders(|a| matches!(a, Action::Start(Job::Stop { .. }) | Action::Cancel(_)))
     }
 

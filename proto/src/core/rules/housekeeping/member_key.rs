@@ -4,7 +4,7 @@ use crate::core::decision::Action;
 use crate::core::judge::tenure::Lock;
 use crate::core::judge::{defaults, lag, protocol, slots};
 use crate::core::rules::context::Context;
-use crate::core::rules::steps::standing;
+use crate::core::rules::steps::{fence, standing};
 use crate::core::seen::{DataDir, Job, SqlSample, Task};
 use crate::dcs::{Key, MemberRecord, Op, Txn};
 use serde_json::{Value, json};
@@ -111,7 +111,8 @@ fn member_record(cx: &Context) -> MemberRecord {
             .scheduled_restart
             .as_ref()
             .map(standing::scheduled_restart),
-        pause: cx.paused(),
+        // Guarantee S2x: the others take the end of the pause in this key as proof that our primary has a deadline.
+        pause: cx.paused() || fence::reclaims_until(cx).is_some(),
         choices: defaults::own_choices(cx.seen, cx.settings),
         capabilities: Some(protocol::capabilities()),
         logical_slots: cx

@@ -4,7 +4,7 @@ use crate::core::judge::election::{Elected, Proof};
 use crate::core::judge::tenure::Lock;
 use crate::core::judge::{cut_offs, failsafe};
 use crate::core::rules::context::Context;
-use crate::core::rules::steps::{epochs, outdated};
+use crate::core::rules::steps::{epochs, fence, outdated};
 use crate::core::seen::{ControlData, ControlState, SqlSample};
 use crate::dcs::{Initialize, RecordState};
 use crate::ids::{MemberName, SystemId};
@@ -65,9 +65,10 @@ pub fn cut_offs(cx: &Context, skip: usize) -> Option<(Excluded, Complete)> {
 }
 
 /// The lock still has our name. A lease in `/record` cannot be resumed, so only a primary that has kept running in
-/// pause takes that lock again without an election.
+/// pause takes that lock again without an election, also just after the pause.
 pub fn inherited(cx: &Context) -> Option<(Excluded, Complete)> {
-    let continues = !cx.is_native() || (cx.paused() && cx.is_primary());
+    let continues =
+        !cx.is_native() || (cx.paused() && cx.is_primary()) || fence::reclaims_until(cx).is_some();
     (cx.lock == Lock::Inherited && continues)
         .then_some((Excluded(Exclusion::Ourselves), Complete(Proof::LedLast)))
 }

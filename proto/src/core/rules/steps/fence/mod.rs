@@ -6,6 +6,7 @@
 //! |---|---|---|
 //! | paused | cleared, unless a writable server has lost the lock | left |
 //! | the guardian has refused the server | kept | stopped now |
+//! | a pause has just ended, and the primary has no rival | none, until it has [`resumed`] its leadership | left |
 //! | not published yet | set by [`ready_to_publish`] | left |
 //! | the lock is ours | that of the lease or the failsafe grants | stopped shortly before it, or in [`isolation`] |
 //! | cannot write | cleared, unless a claim is pending | left |
@@ -15,9 +16,11 @@
 mod deadline;
 mod grants;
 mod isolation;
+mod resumed;
 
 pub use deadline::{may_open, ready_to_publish, within};
 pub use grants::is_granted;
+pub use resumed::reclaims_until;
 
 use super::stop;
 use crate::config::garden::RESERVE;
@@ -35,12 +38,14 @@ pub fn decide(cx: &mut Context) -> Option<Reason> {
     let server = cx.exposure();
     let unlocked = server == Exposure::MayWrite && cx.tenure().is_none();
     let since = cx.memory.fencing.note_unlocked(unlocked, cx.seen.now);
+    let reclaims = reclaims_until(cx);
     match (cx.tenure(), server) {
         _ if cx.paused() => paused(cx, server),
         // The worst case: a healthy server that was started by hand is restarted once, as the guardian's child.
         _ if cx.seen.postgres.unguarded => {
             return demote(cx, StopReason::Offline, StopMode::Fast, Reason::Unguarded);
         }
+        _ if reclaims.is_some() => cx.wake(reclaims?),
         (_, Exposure::Unpublished) => {}
         (Some(tenure), _) => return with_lock(cx, &tenure, server),
         (None, Exposure::ReadOnly) if !may_change(cx) => deadline::clear(cx),
