@@ -37,33 +37,8 @@ pub fn decide_with(
                 s,
             )
         }
-        Mutation::SenderTrusted => {
-            // A check that is forgotten after each decision finds nothing.
-            let senders = Default::default();
-            decide(
-                o,
-                &Memory {
-                    senders,
-                    ..m.clone()
-                },
-                s,
-            )
-        }
-        Mutation::LimitsFixed => {
-            let aborts = Default::default();
-            decide(
-                o,
-                &Memory {
-                    aborts,
-                    ..m.clone()
-                },
-                s,
-            )
-        }
-        Mutation::TriedBackupTrusted => {
-            let mut m = m.clone();
-            m.own_wal.leads_with(None);
-            decide(o, &m, s)
+        Mutation::SenderTrusted | Mutation::LimitsFixed | Mutation::TriedBackupTrusted => {
+            decide(o, &forgotten(mutation, m.clone()), s)
         }
         Mutation::CutOffKept if has_enough_cut_offs(o, s) => {
             let (mut decision, memory) = decide(o, m, s);
@@ -86,6 +61,16 @@ pub fn decide_with(
         | Mutation::GrantWithoutStream => decide(&shown(mutation, o.clone(), s), m, s),
         _ => decide(o, m, s),
     }
+}
+
+/// A rule whose memory is lost after each decision finds nothing.
+fn forgotten(mutation: Mutation, mut m: Memory) -> Memory {
+    match mutation {
+        Mutation::SenderTrusted => m.senders = Default::default(),
+        Mutation::LimitsFixed => m.aborts = Default::default(),
+        _ => m.own_wal.leads_with(None),
+    }
+    m
 }
 
 /// Hides what would repair the mistake: the disk's copy of the cluster, and our cut-off if only etcd has it.
