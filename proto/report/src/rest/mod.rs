@@ -165,7 +165,12 @@ impl Published {
         let sites = view.and_then(|view| {
             judge::sites::Sites::of(view, &self.settings.cluster, &self.settings.me)
         });
-        matches!((&self.postgres.sql, sites), (Sql::Sample(sample), Some(sites)) if sites.commits_stay_at_home(sample))
+        let (Sql::Sample(sample), Some(sites)) = (&self.postgres.sql, sites) else {
+            return false;
+        };
+        !sample.in_recovery
+            && sites.stay_at_home(sync::names_in_effect(sample))
+            && !sites.remote_standbys().is_empty()
     }
 
     /// Whether the cluster is known to have no other member.

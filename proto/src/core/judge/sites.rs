@@ -3,9 +3,7 @@
 //! A member without a `site` counts as local. For a leader without one, the setting has no effect.
 
 use super::standby_names::{parse_names, placeholder, render_names};
-use super::sync::names_in_effect;
 use crate::config::{Choice, ClusterConfig, CrossSite, Tags};
-use crate::core::seen::SqlSample;
 use crate::dcs::ClusterView;
 use crate::ids::{MemberName, STRICT_PLACEHOLDER};
 
@@ -93,13 +91,6 @@ impl<'a> Sites<'a> {
             .filter(|(name, it)| self.is_remote(name.as_str()) && !it.choices.iter().any(excludes))
             .map(|(name, _)| name)
             .collect()
-    }
-
-    /// Whether this is a primary whose commits should reach another site, and are acknowledged without that.
-    pub fn commits_stay_at_home(&self, sample: &SqlSample) -> bool {
-        !sample.in_recovery
-            && self.stay_at_home(names_in_effect(sample))
-            && !self.remote_standbys().is_empty()
     }
 }
 

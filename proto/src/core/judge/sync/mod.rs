@@ -407,8 +407,6 @@ pub fn switch_off(input: &SyncInput<'_>) -> SyncStep {
 }
 
 #[cfg(test)]
-mod across_sites_tests;
-#[cfg(test)]
 mod tests;
 #[cfg(test)]
 pub(crate) mod world;

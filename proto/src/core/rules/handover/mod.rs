@@ -105,6 +105,12 @@ pub fn awaits_catch_up(cx: &Context) -> bool {
     catch_up::is_awaited(cx) || stream::is_awaited(cx) || neighbour::awaited(cx).is_some()
 }
 
+/// The candidate of a switchover that has begun.
+pub fn switchover_candidate(cx: &Context) -> Option<MemberName> {
+    let switchover = cx.memory.handover.as_ref().filter(|it| it.switchover)?;
+    switchover.candidate.clone()
+}
+
 /// Forgets the handover, because the lock is released for another cause.
 pub fn abandon(cx: &mut Context) {
     cx.memory.handover = None;

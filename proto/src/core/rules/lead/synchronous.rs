@@ -6,6 +6,7 @@ use crate::core::decision::LogLevel;
 use crate::core::judge::sync::{SyncStep, SyncWait};
 use crate::core::judge::{defaults, quorum, senders, sync, transactions};
 use crate::core::rules::context::Context;
+use crate::core::rules::handover;
 use crate::core::rules::steps::configure::{self, Role};
 use crate::core::rules::steps::peers;
 use crate::core::seen::{SqlSample, Task, TaskResult};
@@ -29,8 +30,7 @@ pub fn replicate_synchronously(cx: &mut Context, sample: &SqlSample) {
     }
     let round = peers::received(cx, cx.seen.now - cx.settings.cluster.timing.ttl());
     let barred = senders::barred(&cx.memory.senders).into_keys();
-    let switchover = cx.memory.handover.as_ref().filter(|it| it.switchover);
-    let successor = switchover.and_then(|it| it.candidate.clone());
+    let successor = handover::switchover_candidate(cx);
     let input = sync::SyncInput {
         successor: successor.as_ref(),
         barred: &barred.map(|name| name.to_string()).collect(),

@@ -1,5 +1,6 @@
 //! Changes of `/sync` and `synchronous_standby_names`: known sequences, every starting state, and concurrent elections.
 
+mod across_sites;
 mod steps;
 
 use super::*;

@@ -1,9 +1,9 @@
 //! `synchronous_cross_site` in both modes. The primary `p` and `a` are in one site, `x` and `y` in another.
 
-use super::world::{World, world};
-use super::{SyncStep, SyncWait};
 use crate::core::judge::quorum::step_quorum;
 use crate::core::judge::sites::Sites;
+use crate::core::judge::sync::world::{World, world};
+use crate::core::judge::sync::{SyncStep, SyncWait};
 use crate::ids::MemberName;
 use serde_json::{Value, json};
 use std::time::Duration;
