@@ -237,7 +237,8 @@ fn doctor_finds_a_cluster_that_ignores_its_sites_and_a_leader_without_one() {
         };
         set(Value::Null).await?;
         doctor_says(&scene, "--set synchronous_cross_site=prefer_remote").await?;
-        ensure!(set(json!("local")).await.is_err());
+        set(json!("local")).await?;
+        doctor_says(&scene, "expected any or prefer_remote or remote_only").await?;
         set(json!("prefer_remote")).await?;
         waits_for(&scene, WEST).await?;
         scene.member(0)?.reconfigure(&json!({"site": null})).await?;
