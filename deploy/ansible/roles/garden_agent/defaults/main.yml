@@ -44,5 +44,5 @@ patroni_install_haproxy: true
 patroni_haproxy_leader_listen_port: 5000
 patroni_haproxy_replica_listen_port: 5001
 patroni_haproxy_stats_listen_port: 7000
-# Options appended to each server line, such as check-ssl verify required ca-file FILE for a REST API with TLS.
+# Options for the checks of the agents, such as check-ssl verify required ca-file FILE for a REST API with TLS.
 patroni_haproxy_server_options: ""
