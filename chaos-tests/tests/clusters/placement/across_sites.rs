@@ -173,9 +173,9 @@ async fn commits_wait(scene: &Fixture, site: Site, from: Duration) -> Result<()>
 /// Strict mode is only implied here. The new leader inherits a `/sync` that lists its neighbour.
 #[test]
 fn under_strict_remote_only_no_site_commits_alone_even_after_a_failover() {
-    let mut dynamic = strictly(json!("quorum"));
-    dynamic["synchronous_mode_strict"] = Value::Null;
-    in_two_sites(dynamic, async |scene| {
+    in_two_sites(strictly(json!("quorum")), async |scene| {
+        let unset = json!({"synchronous_mode_strict": null});
+        scene.cluster.patch(unset).await?;
         let has_served = |list: &Value| (1..=4).all(|n| list[format!("node{n}")]["served"] == true);
         scene.cluster.key_until("joined", "all", has_served).await?;
         lose(&scene, WEST)?;
@@ -241,7 +241,10 @@ fn doctor_finds_a_cluster_that_ignores_its_sites_and_a_leader_without_one() {
         doctor_says(&scene, "expected any or prefer_remote or remote_only").await?;
         set(json!("prefer_remote")).await?;
         waits_for(&scene, WEST).await?;
-        scene.member(0)?.reconfigure(&json!({"site": null})).await?;
+        let node1 = scene.member(0)?;
+        let file = std::fs::read_to_string(&node1.config)?;
+        std::fs::write(&node1.config, file.replace("site: east\n", ""))?;
+        node1.reconfigure(&json!({})).await?;
         doctor_says(&scene, "node1 has no site").await
     });
 }
