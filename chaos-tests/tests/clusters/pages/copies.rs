@@ -2,7 +2,7 @@
 
 use super::host::Host;
 use super::{commands, lose_a_table};
-use anyhow::{Result, bail, ensure};
+use anyhow::{bail, ensure};
 use chaos_tests::backups::{LIMIT, backed_up, repository};
 use chaos_tests::procedures::{shell, whole};
 use chaos_tests::{Builder, cluster_test, wait};
