@@ -74,6 +74,10 @@ pub async fn after_edit(
         ..cluster.facts()
     }
     .backup_findings();
+    advise(&found, writes)
+}
+
+fn advise(found: &[findings::Finding], writes: bool) -> CtlResult<()> {
     let about = |topic| found.iter().filter(move |finding| finding.topic == topic);
     if let Some(first) = about(Topic::Unusable).next() {
         let lines = about(Topic::Unusable).map(|finding| format!("  {}", finding.fact));

@@ -119,7 +119,8 @@ fn a_backup_waits_for_a_slow_archiver_but_not_for_wal_that_never_arrives() {
             leader.sql(SWITCH).await?;
         }
         cluster.ctl_ok(&["backup", "now"]).await?;
-        use_command("test -f %p").await?;
+        // pgBackRest insists on its name in the command.
+        use_command("true pgbackrest %p").await?;
         let (status, said) = cluster.ctl(&["backup", "now"]).await?;
         ensure!(
             !status.success() && said.contains("has not reached"),
