@@ -7,7 +7,9 @@ use super::super::postgres::{Branch, Disk, Run};
 use super::super::run::Archive;
 use super::super::world::World;
 use super::{JobRun, POLL, Stage};
-use proto::core::seen::{ControlState, DataDir, Failure, JobEnd, StopMode, Upstream};
+use proto::core::seen::{
+    ControlState, DataDir, Failure, Job, JobEnd, LastReinit, LeftoverKind, StopMode, Upstream,
+};
 use std::time::Duration;
 
 impl World {
@@ -210,6 +212,9 @@ impl World {
                 if !primary && !self.has(Mutation::WipeUnchecked) {
                     return self.failed_job(n, "no other primary of this cluster is there");
                 }
+                if !self.may_reinit_unasked(n, from, &run.job) {
+                    return self.failed_job(n, "there is no second copy");
+                }
                 self.about_to_wipe(n, from);
                 self.clone_job(n, Stage::Halted, Some(source), follow);
             }
@@ -227,6 +232,27 @@ impl World {
             run.asked = Some((until, false));
         }
         has_written && self.now < until
+    }
+
+    /// The job's last check for `garden.auto_reinit`. Other reinitializations pass.
+    fn may_reinit_unasked(&mut self, n: usize, leader: usize, job: &Job) -> bool {
+        let standbys = match job {
+            Job::Reinitialize { second_copies, .. } if !second_copies.is_empty() => second_copies,
+            _ => return true,
+        };
+        let mut running = standbys.iter().filter_map(|one| self.source(n, one));
+        let branch = self.nodes[leader].disk.branch;
+        if !running.any(|m| self.nodes[m].pg.conn.is_some() && self.nodes[m].disk.branch == branch)
+        {
+            return false;
+        }
+        let now = super::super::clock::wall(self.now);
+        let last = std::mem::replace(&mut self.nodes[n].last_reinit, LastReinit::At(now));
+        let rest = 144 * self.config.native.auto_reinit_after.0 as i64;
+        if last.at().is_some_and(|last| last.millis_until(now) < rest) {
+            self.fail(format!("S7: n{n} reinitializes itself again too soon"));
+        }
+        true
     }
 
     pub fn rewind(&mut self, n: usize, run: &JobRun, stage: Stage, source: &Upstream) {
@@ -279,6 +305,9 @@ impl World {
                 self.next(n, wait, Stage::Working);
             }
             Stage::Working | Stage::Waiting => {
+                if run.cancelled {
+                    self.nodes[n].disk.dir = DataDir::Unfinished(LeftoverKind::Overwrite.into());
+                }
                 let Some(source) = found.filter(|_| !run.cancelled) else {
                     let why = Failure::HalfDone("the source went away".into());
                     return self.end_job(n, JobEnd::Failed(why));

@@ -30,7 +30,7 @@ impl World {
         };
         let known = tli > 1 && node.wal_unreadable == 0 && !self.has(Mutation::TimelineNumberOnly);
         LocalPostgres {
-            last_reinit: Default::default(),
+            last_reinit: node.last_reinit,
             unguarded: node.pg.unguarded && matches!(process, Process::Alive { .. }),
             history_unknown: there
                 && node.wal_unreadable > 0

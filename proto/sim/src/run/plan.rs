@@ -85,6 +85,18 @@ impl Plan {
         }
     }
 
+    /// In one of `one_in` plans with the default settings, members repair themselves. The faults stay the same.
+    pub fn with_auto_reinit(mut self, one_in: u64) -> Self {
+        use super::presets::{AUTO_REINIT, AUTO_REINIT_ONLY, DEFAULTS, USUAL};
+        let rng = &mut fastrand::Rng::with_seed(self.seed ^ 0xa070);
+        let is_plain = [Some(&DEFAULTS), Some(&USUAL)].contains(&self.shape.preset);
+        if one_in > 0 && rng.u64(0..one_in) == 0 && is_plain {
+            let preset = [&AUTO_REINIT, &AUTO_REINIT_ONLY][rng.usize(0..2)];
+            (self.shape.preset, self.shape.rewind) = (Some(preset), preset.rewind);
+        }
+        self
+    }
+
     /// A failover, and more faults just when the old primary returns, finds that it has diverged, and is rewound.
     fn relapse(
         shape: Shape,

@@ -39,6 +39,19 @@ pub const STANDBY_CLUSTER: Preset = Preset {
     ..USUAL
 };
 
+/// A new cluster, with a wait that the faults outlast.
+pub const AUTO_REINIT: Preset = Preset {
+    name: "auto_reinit",
+    dynamic: r#"{"garden": {"auto_reinit": true, "auto_reinit_after": 2}}"#,
+    ..USUAL
+};
+
+pub const AUTO_REINIT_ONLY: Preset = Preset {
+    name: "auto_reinit without pg_rewind",
+    rewind: false,
+    ..AUTO_REINIT
+};
+
 pub const SPILO: Preset = Preset {
     name: "like Spilo",
     dynamic: r#"{"maximum_lag_on_failover": 33554432}"#,

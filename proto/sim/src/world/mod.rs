@@ -42,6 +42,8 @@ pub struct Node {
     pub armed_last: Option<Epoch>,
     pub pg: Pg,
     pub disk: Disk,
+    /// Stored outside the data directory.
+    pub last_reinit: proto::core::seen::LastReinit,
     /// What the disk will be reverted to.
     pub snapshot: Option<Box<Disk>>,
     deferred: Vec<Ev>,
@@ -109,6 +111,7 @@ impl Node {
             armed_last: None,
             pg: Pg::new(),
             disk: Disk::empty(),
+            last_reinit: proto::core::seen::LastReinit::Never,
             snapshot: None,
             deferred: Vec::new(),
             slow_until: 0,

@@ -3,7 +3,7 @@
 use crate::scenarios::with_every_seed;
 use sim::clock::SEC;
 use sim::faults::Kind::*;
-use sim::run::presets::{DEFAULTS, STANDBY_CLUSTER, USUAL};
+use sim::run::presets::{AUTO_REINIT, AUTO_REINIT_ONLY, DEFAULTS, STANDBY_CLUSTER, USUAL};
 use sim::run::{Plan, Shape};
 
 #[test]
@@ -64,4 +64,50 @@ fn a_short_recovery_of_an_isolated_primary_fails_the_health_check() {
     with_every_seed(plan, |o| {
         o.promotions == 1 && !o.reached("read-after-crash")
     });
+}
+
+/// The first leader diverges, and returns at 20 s. The operator waits for the last fault.
+fn diverges(shape: Shape, more: &[(sim::faults::Kind, usize, u64, u64)]) -> Plan {
+    let faults = [(Isolate, 0, 0, 20_000), (ReplayLag, 1, 120_000, 1)];
+    Plan::written(shape, &[&faults, more].concat())
+}
+
+#[test]
+fn a_member_that_cannot_be_rewound_repairs_itself_only_beside_two_copies() {
+    for nodes in [2, 3] {
+        let plan = diverges(Shape::of(&AUTO_REINIT_ONLY, nodes, "quorum"), &[]);
+        with_every_seed(plan, |o| {
+            o.reached("auto-reinit") == (nodes == 3)
+                && o.reached("operator-copies-anew") == (nodes == 2)
+        });
+    }
+}
+
+#[test]
+fn a_member_whose_rewinds_fail_repairs_itself() {
+    let mut plan = diverges(
+        Shape::of(&AUTO_REINIT, 3, "quorum"),
+        &[(JobFails, 0, 20_000, 1)],
+    );
+    // Twelve jobs fail.
+    plan.faults[2].dice = 8;
+    with_every_seed(plan, |o| o.reached("auto-reinit"));
+}
+
+#[test]
+fn an_interrupted_rewind_needs_no_operator() {
+    for (kind, preset, nodes, rule) in [
+        (PowerLoss, &AUTO_REINIT, 3, "auto-reinit"),
+        (Shutdown, &USUAL, 2, "recopy"),
+    ] {
+        let hits = std::cell::Cell::new(0);
+        for at in (20_000..25_000).step_by(500) {
+            let plan = diverges(Shape::of(preset, nodes, "quorum"), &[(kind, 0, at, 3_000)]);
+            with_every_seed(plan, |o| {
+                hits.set(hits.get() + u32::from(o.reached(rule)));
+                !o.reached("operator-copies-anew")
+            });
+        }
+        assert!(hits.get() > 0, "{kind:?} has interrupted no rewind");
+    }
 }
