@@ -160,7 +160,7 @@ pub enum Command {
     /// Turn a standby cluster into an independent one
     #[command(after_help = "Example:\n  gardenctl promote-cluster demo")]
     PromoteCluster(PromoteCluster),
-    /// Show the steps of the last change of leader, in milliseconds
+    /// Show the steps of the last change of leader, in milliseconds, and the automatic reinits
     #[command(after_help = "Examples:\n  gardenctl timeline\n  gardenctl timeline --all")]
     Timeline(Timeline),
     /// Show which commits each change of leader has lost

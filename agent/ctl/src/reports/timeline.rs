@@ -1,4 +1,4 @@
-//! `timeline`: the steps of the last change of leader, from the journals of the members.
+//! `timeline`: the steps of the last change of leader, and the automatic reinits, from the journals of the members.
 
 use crate::access::cluster::Cluster;
 use crate::access::records::Records;
@@ -24,18 +24,37 @@ pub async fn timeline(session: &Session, args: Timeline) -> CtlResult<()> {
         prose!("No journal of cluster {} could be read", cluster.scope);
         return Err(CtlError::Failed);
     }
-    let Some(change) = change::last_change(records.entries.clone()) else {
-        prose!(
+    match change::last_change(records.entries.clone()) {
+        Some(change) => show(&cluster, &records, change, args.all),
+        None => prose!(
             "No change of leadership in the journals of cluster {}",
             cluster.scope
-        );
-        return Ok(());
-    };
+        ),
+    }
+    reinits(&records).for_each(|line| prose!("{line}"));
+    Ok(())
+}
+
+/// The last automatic reinit of each member. The journal also has the attempts in which the job has kept the data.
+fn reinits(records: &Records) -> impl Iterator<Item = String> {
+    records.documents.iter().filter_map(|(name, report)| {
+        let at = report.auto_reinit_ms?;
+        let orders = |entry: &&Entry| {
+            entry.member == name.as_str() && entry.rule == "auto-reinit" && entry.wall_ms <= at
+        };
+        let order = records.entries.iter().filter(orders);
+        let why = order.max_by_key(|entry| entry.wall_ms);
+        let why = why.map_or("its journal no longer says why", |entry| &entry.reason);
+        Some(format!("{name} was cloned again at {}: {why}", moment(at)))
+    })
+}
+
+fn show(cluster: &Cluster, records: &Records, change: Change, all: bool) {
     let change = change.with_hold(&cluster.view);
-    let receipts = receipt::all(&records.sources(&cluster));
+    let receipts = receipt::all(&records.sources(cluster));
     let receipt = receipts.iter().rfind(|receipt| receipt.is_of(&change));
     let (above, below) = summary(
-        headline(&cluster, &change),
+        headline(cluster, &change),
         change.waited(),
         receipt.map(Receipt::sentence),
         std::io::stdout().is_terminal(),
@@ -62,11 +81,10 @@ pub async fn timeline(session: &Session, args: Timeline) -> CtlResult<()> {
         let why = (entry.reason).trim_start_matches("following a different leader because ");
         prose!("{} had to wait for {waited} ms: {why}", change.to);
     }
-    if args.all {
+    if all {
         sayn!("{}", everything(&change).draw(None, screen));
     }
     below.iter().for_each(|line| prose!("{line}"));
-    Ok(())
 }
 
 /// The text above and below the tables. Scripts expect the headline first and the table directly after it.

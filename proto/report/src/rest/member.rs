@@ -113,6 +113,8 @@ report! {
     target_timeline: Timeline = "integer",
     /// The worst finding about disks and postmaster: `cannot_write`, `no_sessions`, `disk_full` or `disk_nearly_full`.
     trouble: Trouble = "string" in [Trouble::CannotWrite, Trouble::NoSessions, Trouble::DiskFull, Trouble::DiskNearlyFull],
+    /// When `garden.auto_reinit` last removed this member's data, in milliseconds since 1970.
+    auto_reinit_ms: i64 = "integer",
     /// For how many seconds commits have waited for standbys.
     commits_wait_seconds: u64 = "integer",
     /// True if synchronous mode is on, and this primary acknowledges commits without a standby.

@@ -18,6 +18,16 @@ pub enum LastReinit {
     At(WallTime),
 }
 
+impl LastReinit {
+    /// Its time, if there has been one.
+    pub fn at(self) -> Option<WallTime> {
+        match self {
+            Self::At(time) => Some(time),
+            Self::Unknown | Self::Never => None,
+        }
+    }
+}
+
 /// Why a member cannot rejoin without a new clone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stuck {
