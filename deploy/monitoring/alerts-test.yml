@@ -331,6 +331,8 @@ tests:
   interval: 15s
   input_series:
   - {series: 'garden_agent_rule{scope="demo",name="a",rule="diverged"}', values: 1x80}
+  - {series: 'garden_agent_rule{scope="demo",name="c",rule="diverged"}', values: 1x80}
+  - {series: 'garden_agent_failure{scope="demo",name="c",cause="reinit-pending"}', values: 1x80}
   - {series: 'garden_rewind_awaits_approval{scope="demo",name="b"}', values: 1x80}
   promql_expr_test:
   - expr: count by (alertname, name) (ALERTS{alertstate="firing"})

@@ -147,7 +147,10 @@ groups:
       summary: "replay on {{ $labels.name }} is paused"
       runbook: docs/how-to/alerts.md#replaypaused
   - alert: Diverged
-    expr: garden_agent_rule{rule=~"diverged|stop-record|wait-guardian|data-unreadable|wait-recopy"} == 1
+    # A member that is about to repair itself needs nobody.
+    expr: >-
+      garden_agent_rule{rule=~"diverged|stop-record|wait-guardian|data-unreadable|wait-recopy"} == 1
+      unless ignoring (rule, cause) garden_agent_failure{cause="reinit-pending"} == 1
     for: 1m
     labels: {severity: critical}
     annotations:

@@ -69,7 +69,7 @@ impl Stage {
         let builder = Builder::new(binaries).quick().etcds(1);
         let builder = builder.prefix("garden-stage-").configure(|settings| {
             settings.synchronous_mode = Value::Bool(false);
-            settings.dynamic = json!({"check_timeline": true, "failsafe_mode": false});
+            settings.dynamic = json!({"check_timeline": true, "failsafe_mode": false, "garden": {"auto_reinit": false}});
             settings.local = json!({"postgresql": {
                 "recovery_conf": {"restore_command": super::without_limit(RESTORE)},
             }});

@@ -3,6 +3,7 @@
 
 extern crate garden_proto as proto;
 
+mod auto_reinit;
 mod bootstrap;
 mod callbacks;
 mod cloning;

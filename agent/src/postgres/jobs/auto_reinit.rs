@@ -92,6 +92,10 @@ pub(super) async fn is_saved(job: &JobCx, found: &Found) -> Result<(), String> {
             _ => Some((tail.timeline, tail.fork)),
         },
     };
+    // The recovery before a rewind marks segments as ready even then.
+    if archive::setting(job, "archive_mode").await.as_deref() == Some("off") {
+        return Ok(());
+    }
     let control = controldata::read_all(job.ctx()).await;
     let control = control.map_err(|err| chain(&err))?;
     let empty = Ledger::new(control.data.system_id, control.wal_segment);

@@ -290,3 +290,34 @@ impl Unarchived {
         fs::remove_file(self.copies.join(name))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::scratch::touch;
+    use super::*;
+    use proto::ids::SystemId;
+
+    #[test]
+    fn unarchived_segments_before_the_fork_are_all_copied_or_the_data_is_kept() {
+        let root = tempfile::tempdir().expect("a temporary directory");
+        let name = |number: u32| format!("00000001{number:016X}");
+        for (number, status) in [(1, "done"), (2, "ready"), (3, "ready"), (4, "ready")] {
+            let name = name(number);
+            touch(&root, &format!("data/pg_wal/{name}"));
+            touch(
+                &root,
+                &format!("data/pg_wal/archive_status/{name}.{status}"),
+            );
+        }
+        let (files, size) = (Unarchived::of(&root.path().join("data")), 1 << 20);
+        let ledger = Ledger::new(SystemId(7), size);
+        let fork = Some((Timeline(1), Lsn(4 * size + 40)));
+        assert!(files.copy_all(ledger.clone(), fork, size).is_err());
+        files
+            .copy_all(ledger.clone(), fork, 2 * size)
+            .expect("copied");
+        let copied = files.copied(&ledger).into_iter();
+        let copied: Vec<_> = copied.map(|file| ledger.name(file)).collect();
+        assert_eq!(copied, [name(2), name(3)]);
+    }
+}

@@ -65,8 +65,7 @@ mod quick {
             let first = cluster.member(0)?;
             first.start()?;
             cluster.settle(BOOTSTRAP_LIMIT).await?;
-            let written =
-                json!({"synchronous_mode": "quorum", "postgresql": {"use_pg_rewind": true}});
+            let written = json!({"synchronous_mode": "quorum", "postgresql": {"use_pg_rewind": true}, "garden": {"auto_reinit": true}});
             ensure!(
                 cluster.dynamic().await? == written,
                 "{}",

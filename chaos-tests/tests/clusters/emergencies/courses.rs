@@ -61,7 +61,8 @@ pub const ALL: &[Emergency] = &[
         prepare: |builder| {
             let parameters = json!({ "wal_keep_size": "16MB", "min_wal_size": "32MB" });
             let postgresql = json!({ "use_slots": false, "parameters": parameters });
-            builder.configure(|settings| settings.dynamic = json!({ "postgresql": postgresql }))
+            let dynamic = json!({ "postgresql": postgresql, "garden": { "auto_reinit": false } });
+            builder.configure(|settings| settings.dynamic = dynamic)
         },
         course: |cluster| Box::pin(missing_wal(cluster)),
     },
@@ -70,7 +71,7 @@ pub const ALL: &[Emergency] = &[
         always: false,
         log_of: 0,
         prepare: |builder| {
-            let dynamic = json!({ "postgresql": { "use_pg_rewind": false } });
+            let dynamic = json!({ "postgresql": { "use_pg_rewind": false }, "garden": { "auto_reinit": false } });
             builder.configure(|settings| settings.dynamic = dynamic)
         },
         course: |cluster| Box::pin(diverged(cluster)),

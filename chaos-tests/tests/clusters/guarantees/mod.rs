@@ -3,6 +3,7 @@
 //!
 //! Members are counted from zero, so member 0 is node1, the first leader.
 
+mod auto_reinit;
 mod backups;
 mod crashes;
 mod divergence;

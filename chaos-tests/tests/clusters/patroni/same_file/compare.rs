@@ -9,6 +9,12 @@ use std::path::Path;
 type Meant = (&'static str, &'static str, &'static str, &'static str);
 
 const EXPLAINED: &[Meant] = &[
+    (
+        "config.garden.auto_reinit",
+        "-",
+        "true",
+        "members of a new cluster repair themselves",
+    ),
     ("wal_retrieve_retry_interval", "5000", "250", SOONER),
     (
         "primary_conninfo",

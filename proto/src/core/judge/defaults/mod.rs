@@ -239,8 +239,8 @@ pub fn own_choices(o: &Observation, s: &Settings) -> Choices {
 
 /// The first `/config` of a cluster that this member has created.
 ///
-/// Only a new cluster gets `use_pg_rewind`, because a rewind discards data. What `pg_rewind` needs exists anyway:
-/// `wal_log_hints` is on by default, and the bootstrap creates the rewind user.
+/// Only a new cluster gets `use_pg_rewind` and `garden.auto_reinit`, because they discard data. What `pg_rewind` needs
+/// exists anyway: `wal_log_hints` is on by default, and the bootstrap creates the rewind user.
 ///
 /// Only a new cluster gets `prefer_remote`, because it slows commits. The other members may not have started yet, so our
 /// own `site` decides; within one site the value changes nothing.
@@ -254,17 +254,21 @@ pub fn first_document(s: &Settings) -> Map<String, Value> {
         document.insert(CrossSite::KEY.into(), "prefer_remote".into());
     }
     if !s.own.no_rewind {
-        if is_missing(&document, "postgresql") {
-            document.insert("postgresql".into(), Map::new().into());
-        }
-        let section = document
-            .get_mut("postgresql")
-            .and_then(Value::as_object_mut);
-        if let Some(section) = section.filter(|section| is_missing(section, "use_pg_rewind")) {
-            section.insert("use_pg_rewind".into(), true.into());
-        }
+        switch_on(&mut document, "postgresql", "use_pg_rewind");
     }
+    switch_on(&mut document, "garden", "auto_reinit");
     document
+}
+
+/// Sets a flag that the document leaves out.
+fn switch_on(document: &mut Map<String, Value>, section: &str, flag: &str) {
+    if is_missing(document, section) {
+        document.insert(section.into(), Map::new().into());
+    }
+    let section = document.get_mut(section).and_then(Value::as_object_mut);
+    if let Some(section) = section.filter(|section| is_missing(section, flag)) {
+        section.insert(flag.into(), true.into());
+    }
 }
 
 #[cfg(test)]

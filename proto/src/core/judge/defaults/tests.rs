@@ -368,7 +368,7 @@ fn a_new_cluster_gets_quorum_and_rewinds_unless_its_file_says_otherwise() {
             ..settings(&dynamic)
         }))
     };
-    let both = json!({"synchronous_mode": "quorum", "postgresql": {"use_pg_rewind": true}});
+    let both = json!({"synchronous_mode": "quorum", "postgresql": {"use_pg_rewind": true}, "garden": {"auto_reinit": true}});
     assert_eq!(first(json!({}), OwnChoices::default()), both);
     assert_eq!(
         first(
@@ -377,13 +377,16 @@ fn a_new_cluster_gets_quorum_and_rewinds_unless_its_file_says_otherwise() {
         ),
         both
     );
-    let neither = json!({"synchronous_mode": false, "postgresql": {"use_pg_rewind": false}});
+    let neither = json!({"synchronous_mode": false, "postgresql": {"use_pg_rewind": false}, "garden": {"auto_reinit": false}});
     assert_eq!(first(neither.clone(), OwnChoices::default()), neither);
     let local = OwnChoices {
         commits: [Choice::OwnNames].into(),
         no_rewind: true,
     };
-    assert_eq!(first(json!({}), local), json!({}));
+    assert_eq!(
+        first(json!({}), local),
+        json!({"garden": {"auto_reinit": true}})
+    );
     let lowered = first(
         parameter("synchronous_commit", json!("off")),
         OwnChoices::default(),
