@@ -62,7 +62,15 @@ async fn ask(job: &JobCx, restore: &str, name: &str) -> Result<Answer, JobError>
         return Ok(Answer::Error);
     }
     let script = archive::script(&dir, restore, archive::LOOK, name).limit(limit);
-    let ran = tool::run_until(script.env("LC_ALL", "C"), &job.cancel).await;
+    // PostgreSQL's own request began earlier. Once that has stalled, the promotion must not wait a second time.
+    let stalled = async {
+        let mut states = state.subscribe();
+        let _ = states.wait_for(|state| state.is_quiet(clock::now())).await;
+    };
+    let ran = tokio::select! {
+        ran = tool::run_until(script.env("LC_ALL", "C"), &job.cancel) => ran.ok(),
+        () = stalled => None,
+    };
     let file = dir.join(archive::LOOK);
     let fetched = move || Ok(std::fs::remove_file(file).is_ok());
     let has_file = job.blocking(fetched).await?;
