@@ -18,7 +18,8 @@ pub static CASES: [Case; 6] = [
     },
     Case {
         name: "crash-while-the-archive-hangs",
-        story: "3 quorum apart archive archive-hangs: postmaster-crashes",
+        // Patroni recovers in place. It cannot do so while a hanging `archive_command` keeps the old archiver alive.
+        story: "3 quorum apart archive restore-hangs: postmaster-crashes",
         counts_from_end: false,
     },
     Case {
@@ -38,7 +39,7 @@ pub static CASES: [Case; 6] = [
     },
     Case {
         name: "delayed-voter-and-power-cut",
-        story: "3 quorum apart delayed: only-standbys-return",
+        story: "3 quorum apart: delayed only-standbys-return",
         counts_from_end: true,
     },
 ];

@@ -32,6 +32,7 @@ pub struct Imposed {
     leader_checkpointer: Option<Pid>,
     has_wrong_settings: bool,
     is_paused: bool,
+    delayed: Option<usize>,
 }
 
 /// Suspends the member's process whose title has these words.
@@ -67,6 +68,12 @@ fn reconfigure(stage: &Stage, section: Value) -> Result<()> {
         }
     }
     Ok(())
+}
+
+fn delay_replay(member: &Member, delay: &str) -> Result<()> {
+    let recovery = json!({ "recovery_min_apply_delay": delay });
+    member.edit(&json!({ "postgresql": { "recovery_conf": recovery } }))?;
+    member.signal_agent(Signal::SIGHUP)
 }
 
 pub async fn set_pause(stage: &Stage, pause: bool) -> Result<()> {
@@ -126,6 +133,14 @@ impl Imposed {
             }
             // The lag begins just before the event.
             Condition::StandbyRestartpoint | Condition::StandbyLags => {}
+            Condition::Delayed => {
+                let spare = stage.member(cast.spare)?;
+                self.delayed = Some(cast.spare);
+                delay_replay(spare, "1h")?;
+                let shown = "SHOW recovery_min_apply_delay";
+                spare.sql_until(shown, "1h").await?;
+                sleep(LAG).await;
+            }
             Condition::StandbyFull => self.fill(standby).await,
             Condition::LeaderFull => self.fill(leader).await,
             Condition::StandbyCheckpoint => {
@@ -192,6 +207,9 @@ impl Imposed {
             let right =
                 json!({ "parameters": { "work_mem": "8MB" }, "pg_hba": stage.access_rules(true) });
             reconfigure(stage, right)?;
+        }
+        if let Some(index) = self.delayed {
+            delay_replay(stage.member(index)?, "0")?;
         }
         stage.boot_all()?;
         if self.is_paused {

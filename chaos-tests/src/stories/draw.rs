@@ -18,13 +18,12 @@ const COMMON: [Event; 7] = [
     Event::Switchover,
 ];
 
-/// The events and habits that only the named cases have, or only the stories with a lasting condition.
+/// The events that only the named cases have, or only the stories with a lasting condition.
 const SPECIAL_EVENTS: [Event; 3] = [
     Event::StandbyCopied,
     Event::OnlyStandbysReturn,
     Event::Nothing,
 ];
-const SPECIAL_HABITS: [Habit; 2] = [Habit::LinkedLog, Habit::Delayed];
 
 fn one_of<T: Copy>(rng: &mut Rng, all: &[T]) -> T {
     *rng.choice(all).expect("no list of choices is empty")
@@ -53,7 +52,7 @@ impl Story {
         };
         story
             .habits
-            .retain(|habit| !SPECIAL_HABITS.contains(habit) && one_in(rng, 4));
+            .retain(|habit| *habit != Habit::LinkedLog && one_in(rng, 4));
         let of_layout = [Habit::NoRewind, Habit::RemovesData, Habit::Failsafe];
         match seed % 3 {
             0 => {
@@ -112,6 +111,7 @@ fn act(rng: &mut Rng, most: usize) -> Act {
         steps.push(step(rng, |event| !event.replaces_data(), false));
     }
     let mut conditions = Condition::value_variants().to_vec();
+    conditions.retain(|condition| *condition != Condition::Delayed);
     rng.shuffle(&mut conditions);
     conditions.truncate(one_of(rng, &[0, 1, 1, 2, 2]).min(most - steps.len()));
     if conditions.len() + steps.len() < most && one_in(rng, 5) {

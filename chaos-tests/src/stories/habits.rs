@@ -7,7 +7,6 @@ use super::{conditions, lasting};
 use crate::binaries::server_account;
 use crate::builder::directory;
 use crate::netns::HUB;
-use crate::workload::TABLE;
 use crate::{Cluster, Member, ports, process};
 use anyhow::{Context, Result};
 use clap::ValueEnum;
@@ -56,8 +55,6 @@ pub enum Habit {
     Timeouts,
     /// `log` in the data directory links to a volume with `lost+found`.
     LinkedLog,
-    /// The last member has `recovery_min_apply_delay: 1h`, and no tags.
-    Delayed,
 }
 
 /// `postgresql.pg_hba`. SCRAM would cost more CPU time than all the rest of a story.
@@ -117,18 +114,6 @@ pub async fn live_in(stage: &Stage) -> Result<()> {
     }
     if stage.story.has(Habit::LinkedLog) {
         cluster.members().iter().try_for_each(link_log)?;
-    }
-    if let Some(last) = cluster
-        .members()
-        .last()
-        .filter(|_| stage.story.has(Habit::Delayed))
-    {
-        let table = format!("SELECT to_regclass('{TABLE}') IS NOT NULL");
-        last.sql_until(&table, "t").await?;
-        let delay = json!({ "recovery_conf": { "recovery_min_apply_delay": "1h" } });
-        last.reconfigure(&json!({ "postgresql": delay })).await?;
-        last.sql_until("SHOW recovery_min_apply_delay", "1h")
-            .await?;
     }
     // The set-up is old, so no power cut loses it.
     for member in cluster.members() {
@@ -215,7 +200,7 @@ impl Habit {
                 "idle_session_timeout": "60s",
             })),
             Self::NoLocalReplication | Self::Tags => Value::Null,
-            Self::MovedData | Self::LinkedLog | Self::Delayed => Value::Null,
+            Self::MovedData | Self::LinkedLog => Value::Null,
         })
     }
 }
@@ -269,7 +254,7 @@ fn archive(cluster: &Cluster) -> Result<Value> {
             "archive_timeout": "10s",
             "archive_command": format!(". {gate}; test ! -f {dir}/%f && cp %p {dir}/%f"),
         },
-        "recovery_conf": { "restore_command": format!(". {gate}; cp {dir}/%f %p") },
+        "recovery_conf": { "restore_command": format!("restores=1; . {gate}; cp {dir}/%f %p") },
     }}))
 }
 

@@ -20,7 +20,7 @@ const ONSET: Duration = Duration::from_secs(12);
 /// How often the application has a request for each member.
 const REQUESTS: Duration = Duration::from_millis(200);
 
-/// The shell script that both commands of the archive run first.
+/// The shell script that both commands of the archive run first. `restore_command` sets the variable `restores`.
 pub fn archive_gate(cluster: &Cluster) -> PathBuf {
     cluster.dir().join("archive-gate")
 }
@@ -37,6 +37,7 @@ pub fn prepare(cluster: &Cluster, story: &Story) -> Result<()> {
     let line = |lasting: &Lasting| match lasting {
         Lasting::ArchiveSlow => format!("if {is_on}; then sleep 3; fi\n"),
         Lasting::ArchiveHangs => format!("while {is_on}; do sleep 2; done\n"),
+        Lasting::RestoreHangs => format!("while [ $restores ] && {is_on}; do sleep 2; done\n"),
         Lasting::ArchiveTimesOut => format!("if {is_on}; then sleep 10; {fail}; fi\n"),
         Lasting::ArchiveFails => format!("if {is_on}; then {fail}; fi\n"),
         Lasting::NoDns => {

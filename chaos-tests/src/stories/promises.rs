@@ -72,7 +72,8 @@ pub fn writes_are_due_meanwhile(story: &Story, act: &Act) -> bool {
         Event::LeaderLosesPower | Event::StandbyLosesPower => step.lasts.is_none(),
         event => event == Event::OnlyStandbysReturn,
     };
-    let is_alone = act.conditions.is_empty() && matches!(&act.steps[..], [one] if stays_off(one));
+    let is_plain = act.conditions.iter().all(|one| *one == Condition::Delayed);
+    let is_alone = is_plain && matches!(&act.steps[..], [one] if stays_off(one));
     is_alone && story.able_members() >= 3 && writes_are_due(story, act)
 }
 

@@ -51,6 +51,8 @@ pub enum Condition {
     WrongAccess,
     /// The standby has received no WAL for the last seconds.
     StandbyLags,
+    /// The last standby has `recovery_min_apply_delay: 1h`, and no tags.
+    Delayed,
 }
 
 /// A condition that begins before the first event, and lasts to the end of the story.
@@ -59,6 +61,8 @@ pub enum Lasting {
     /// Each call of the archive takes 3 s.
     ArchiveSlow,
     ArchiveHangs,
+    /// Only `restore_command` hangs.
+    RestoreHangs,
     /// Each call of the archive fails after 10 s.
     ArchiveTimesOut,
     ArchiveFails,
@@ -79,7 +83,7 @@ impl Lasting {
         matches!(
             self,
             ArchiveSlow | ArchiveHangs | ArchiveTimesOut | ArchiveFails
-        )
+        ) || self == Self::RestoreHangs
     }
 
     /// Whether one member cannot confirm commits.
