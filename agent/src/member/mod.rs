@@ -284,7 +284,7 @@ impl Member {
         self.look(began);
         self.note_remembered();
         self.note_archive();
-        self.observation.not_streaming = self.state_log.cause();
+        self.observation.wal_removed = self.state_log.is_wal_removed();
         self.defaults_may_have_changed();
         self.standby_slots_may_have_changed();
         self.logical_slots_may_have_changed();

@@ -66,7 +66,7 @@ impl Member {
         let standing = &decision.standing;
         let micros = clock::now().since(began).as_micros();
         let reason = self.state_log.with_trouble(self.sentence(&decision.reason));
-        let reason = auto_reinit::explained(reason, o, &self.memory.rejoin);
+        let reason = with_outlook(reason, auto_reinit::outlook(o, &self.memory.rejoin));
         let failovers = self.published.borrow().failovers;
         let replay = self.published.borrow().replay.after(&o.postgres);
         let unconfirmed = self.published.borrow().unconfirmed.after(&o.postgres);
@@ -97,6 +97,22 @@ impl Member {
             ..plain
         };
         self.published.send_replace(Arc::new(snapshot));
+    }
+}
+
+/// Appends when this member reinitializes itself, or why it does not. The log omits that, because the time left changes.
+fn with_outlook(message: Diagnosis, outlook: Option<Result<String, String>>) -> Diagnosis {
+    let text = &message.text;
+    match outlook {
+        None => message,
+        Some(Ok(left)) => Diagnosis::new(
+            Cause::ReinitPending,
+            format!("{text}; automatic reinit in {left}"),
+        ),
+        Some(Err(missing)) => Diagnosis {
+            text: format!("{text}; no automatic reinit: {missing}"),
+            cause: message.cause,
+        },
     }
 }
 

@@ -3,7 +3,7 @@
 //! `log.deduplicate_heartbeat_logs` works only if these lines are consecutive.
 
 use crate::log::Pauses;
-use proto::core::reason::{Diagnosis, advice, with_advice};
+use proto::core::reason::{Cause, Diagnosis, advice, with_advice};
 use proto::core::seen::{Sql, Upstream};
 use proto::core::{Observation, Reason};
 use proto::ids::MemberName;
@@ -88,9 +88,9 @@ impl StateLog {
         tracing::info!("{}", with_advice(&sentence, advice.as_deref()));
     }
 
-    /// Why this standby gets no WAL, if that is known.
-    pub(super) fn cause(&self) -> Option<proto::core::reason::Cause> {
-        self.why.as_ref()?.cause
+    /// Whether this standby gets no WAL because its source has removed it; `None` while no cause is known.
+    pub(super) fn is_wal_removed(&self) -> Option<bool> {
+        Some(self.why.as_ref()?.cause? == Cause::WalRemoved)
     }
 
     /// Extends the state message with the reason why this standby gets no WAL, if that is known.
@@ -174,7 +174,6 @@ fn streams(reason: &Reason, observation: &Observation) -> Option<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proto::core::reason::Cause;
     use proto::core::seen::{Receiver, SqlSample};
     use proto::dcs::{ClusterView, LeaderRecord};
     use proto::ids::{LeaseId, Revision};

@@ -2,8 +2,7 @@
 
 use crate::fixture::*;
 use proto::config::Choice;
-use proto::core::judge::remedy::auto_reinit::explained;
-use proto::core::reason::{Cause, Diagnosis};
+use proto::core::judge::remedy::auto_reinit;
 
 const WAIT: u64 = 600;
 
@@ -23,7 +22,7 @@ fn standby() -> Fixture {
 
 fn without_wal() -> Fixture {
     standby().with(|scene| {
-        scene.o.not_streaming = Some(Cause::WalRemoved);
+        scene.o.wal_removed = Some(true);
         sample(scene).receiver = None;
     })
 }
@@ -53,13 +52,8 @@ fn clones(scene: &Fixture) -> bool {
     matches!(scene.job().1, Some(Job::Reinitialize { .. }))
 }
 
-fn outlook(scene: &Fixture) -> Diagnosis {
-    let (cause, text) = (None, String::new());
-    explained(
-        Diagnosis { cause, text },
-        &scene.seen(),
-        &scene.decide().1.rejoin,
-    )
+fn outlook(scene: &Fixture) -> Result<String, String> {
+    auto_reinit::outlook(&scene.seen(), &scene.decide().1.rejoin).expect("it needs a clone")
 }
 
 #[test]
@@ -73,9 +67,7 @@ fn each_cause_leads_to_a_clone_after_the_wait() {
     };
     let impossible = diverged.with(|scene| scene.s.use_pg_rewind = false);
     for scene in [without_wal(), unfinished("rewind"), failed(3), impossible] {
-        let said = outlook(&scene);
-        assert_eq!(said.text, "; automatic reinit in 10 min");
-        assert_eq!(said.cause, Some(Cause::ReinitPending));
+        assert_eq!(outlook(&scene), Ok("10 min".into()));
         assert!(!clones(&after(scene.clone(), WAIT - 1)));
         let (rule, job) = after(scene.clone(), WAIT).job();
         let Some(Job::Reinitialize { second_copies, .. }) = job else {
@@ -137,9 +129,9 @@ fn a_missing_or_unknown_condition_is_named_and_starts_the_wait_again() {
         for stuck in [without_wal(), unfinished("rewind")] {
             let due = after(stuck, WAIT);
             let blocked = change(due.clone());
-            let said = outlook(&blocked);
-            assert!(said.text.contains(missing), "{missing}: {said:?}");
-            assert!(said.cause.is_none() && !clones(&blocked), "{missing}");
+            let said = outlook(&blocked).expect_err(missing);
+            assert!(said.contains(missing), "{missing}: {said:?}");
+            assert!(!clones(&blocked), "{missing}");
             let again = due.with(|scene| scene.m = blocked.decide().1);
             assert!(!clones(&after(again, WAIT - 1)), "{missing}");
         }
@@ -156,9 +148,9 @@ fn replay_another_leadership_and_an_unknown_cause_prevent_the_clone() {
     let follower = peer("node3", json!({"timeline": 2}));
     let later = due.clone().key("members/node1", Some(&promoted));
     assert!(!clones(&later.key("members/node3", Some(&follower))));
-    let unknown = due.with(|scene| scene.o.not_streaming = None);
+    let unknown = due.with(|scene| scene.o.wal_removed = None);
     assert!(!clones(&unknown));
-    let known = after(unknown, 1).with(|s| s.o.not_streaming = Some(Cause::WalRemoved));
+    let known = after(unknown, 1).with(|s| s.o.wal_removed = Some(true));
     assert!(clones(&known));
 }
 

@@ -4,12 +4,12 @@
 //! `checkpoint`. And the directory has a marker file until the clone is complete, so that an incomplete clone is never
 //! started (S18).
 
-use super::auto_reinit;
 use super::config_copies::restore_config_copies;
 use super::fits;
 use super::flush;
 use super::lost;
 use super::mark;
+use super::only_here;
 use super::replace;
 use super::start;
 use super::stop::{self, Stop};
@@ -87,7 +87,7 @@ pub(crate) async fn again(
     check_first(job, Some(source), leader, basebackup_only, by).await?;
     let found = lost::keep(job, leader, by, &Stop::immediate()).await?;
     if let By::AutoReinit(_) = by {
-        auto_reinit::nothing_only_here(job, &found).await?;
+        only_here::check(job, &found).await?;
     }
     // S7: saving the WAL can take long, and the source or the leader may have failed meanwhile.
     check_source(job, source).await?;
@@ -194,7 +194,7 @@ async fn fill(
         // Guarantee S7: overwriting the files needs the same checks as removing them.
         let permit = wipe::permitted(job, witness, Change::Replace(by)).await?;
         if keeps_data(&method) && matches!(by, By::AutoReinit(_)) {
-            auto_reinit::note(job).await?;
+            wipe::auto_reinit::note(job).await?;
         }
         let leader = if follow.streams() { follow } else { witness };
         let pg = &config.postgresql;

@@ -8,7 +8,6 @@
 //! The other modules are steps and checks of these jobs.
 
 pub(crate) mod archive;
-mod auto_reinit;
 pub(crate) mod blockers;
 pub(crate) mod bootstrap;
 pub(crate) mod clone;
@@ -22,6 +21,7 @@ mod free_timeline;
 pub(crate) mod gaps;
 pub(crate) mod lost;
 pub(crate) mod mark;
+mod only_here;
 pub(crate) mod promote;
 pub(crate) mod reload;
 mod renumber;

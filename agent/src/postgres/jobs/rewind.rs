@@ -5,8 +5,8 @@
 //! files, so the marker is a FIFO ([`pgdata::REWINDING_FIFO`]).
 
 use super::archive;
-use super::auto_reinit;
 use super::lost;
+use super::only_here;
 use super::renumber;
 use super::replace;
 use super::rewind_login::{self, Login};
@@ -64,7 +64,7 @@ pub(crate) async fn run(job: &JobCx, source: &Upstream) -> Result<JobEnd, JobErr
         return Err(replace::refusal(&why));
     }
     let saved = match job.ctx().cluster().native.auto_reinit {
-        true => auto_reinit::is_saved(job, &found).await,
+        true => only_here::is_saved(job, &found).await,
         false => Err("garden.auto_reinit was off when the rewind began".into()),
     };
     let mut result = Ok(());

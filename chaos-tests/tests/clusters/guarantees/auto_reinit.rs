@@ -121,6 +121,7 @@ impl Fixture {
     async fn prints(&self, args: &[&str], text: &str) -> Result<()> {
         wait::until(text, NOTICED, || async {
             let (_, said) = self.cluster.ctl(args).await.map_err(|e| e.to_string())?;
+            let said = said.split_whitespace().collect::<Vec<_>>().join(" ");
             said.contains(text).then_some(()).ok_or(said)
         })
         .await
@@ -133,8 +134,10 @@ fn a_standby_whose_wal_is_gone_repairs_itself_once_a_day() {
         let standby = scene.member(1)?;
         scene.lose_wal(&[1]).await?;
         scene
-            .prints(&["explain", "node2"], "min. No action is needed")
+            .prints(&["explain", "node2"], "automatic reinit in")
             .await?;
+        let report = says(standby, "automatic reinit in").await?;
+        ensure!(report["cause"] == "reinit-pending", "{report}");
         standby.check_until("/replica", 503).await?;
         scene.shorten_wait().await?;
         scene.is_cloned(1).await?;
@@ -194,8 +197,9 @@ fn nothing_is_deleted_in_pause_or_on_a_delayed_standby() {
         keeps_its_data(standby, "the cluster is paused").await?;
 
         // Only the job sees this delay.
-        let altered = "ALTER SYSTEM SET recovery_min_apply_delay = '1ms'";
-        standby.sql(altered).await?;
+        let base = standby.data_dir().join("postgresql.base.conf");
+        let plain = std::fs::read_to_string(&base)?;
+        std::fs::write(&base, format!("{plain}\nrecovery_min_apply_delay = 1\n"))?;
         cluster.patch(json!({ "pause": false })).await?;
         keeps_its_data(
             standby,
@@ -209,9 +213,7 @@ fn nothing_is_deleted_in_pause_or_on_a_delayed_standby() {
         standby
             .logs("removed; no automatic reinit: this standby is delayed")
             .await?;
-        standby
-            .sql("ALTER SYSTEM RESET recovery_min_apply_delay")
-            .await?;
+        std::fs::write(&base, plain)?;
         keeps_its_data(standby, "this standby is delayed").await?;
         standby.reconfigure(&delay("0")).await?;
         scene.is_cloned(1).await
@@ -254,6 +256,10 @@ fn no_commit_is_lost_if_the_leader_dies_during_the_clone() {
         standby.reconfigure(&rate("1000M")).await?;
         scene.writes_on(&[0]).await?;
         scene.member(0)?.lose()?;
+        scene
+            .member(2)?
+            .sql_until("SELECT pg_is_in_recovery()", "f")
+            .await?;
         standby.logs("pg_basebackup failed").await?;
         standby.streams_from(scene.member(2)?.postgres_port).await?;
         scene.recovers_without_loss().await
@@ -279,7 +285,7 @@ fn a_member_that_loses_power_during_its_rewind_repairs_itself() {
             scene
                 .prints(&["timeline"], "because a rewind was interrupted")
                 .await?;
-            scene.prints(&["lost"], steps::DOOMED).await
+            scene.prints(&["lost"], "has discarded").await
         },
     );
 }

@@ -5,7 +5,7 @@ use super::steps::{older_data, upstream};
 use crate::core::decision::{Action, LogLevel};
 use crate::core::judge::remedy::auto_reinit;
 use crate::core::judge::tenure::Lock;
-use crate::core::reason::{Cause, Reason};
+use crate::core::reason::Reason;
 use crate::core::seen::{AutoReinit, Job, Process, ReinitWait, Stuck};
 use crate::time::human;
 
@@ -71,8 +71,7 @@ fn is_left_alone(cx: &Context, reason: &Reason, stuck: Stuck) -> bool {
     let starts = |action: &Action| matches!(action, Action::Start(_));
     let applies = match stuck {
         Stuck::WalRemoved { .. } => {
-            matches!(reason, Reason::Following { .. })
-                && cx.seen.not_streaming == Some(Cause::WalRemoved)
+            matches!(reason, Reason::Following { .. }) && cx.seen.wal_removed == Some(true)
         }
         Stuck::RewindInterrupted => {
             matches!(reason, Reason::LeftAlone { .. }) && cx.seen.postgres.process == Process::Gone

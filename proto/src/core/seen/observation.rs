@@ -60,9 +60,10 @@ pub struct Observation {
     /// `restore_command` has just stalled or failed, so the archive may hold timelines that no member knows.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub archive_silent: bool,
-    /// Why this standby does not stream; `None` if it does, or while that is unknown.
+    /// Whether this standby does not stream because its source has removed WAL. `None` if it streams, or while the
+    /// cause is unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub not_streaming: Option<crate::core::reason::Cause>,
+    pub wal_removed: Option<bool>,
     /// The data directory had no copy of a dynamic configuration when this agent started, so it began with `bootstrap.dcs`.
     #[serde(default)]
     pub no_stored_config: bool,

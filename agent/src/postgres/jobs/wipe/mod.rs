@@ -5,12 +5,13 @@
 //! same system identifier is running. An unfinished clone or bootstrap that began in an empty directory is exempt from
 //! the last check.
 
+pub(crate) mod auto_reinit;
 mod plan;
 
 pub(crate) use plan::unescape;
 pub use plan::{Plan, empty, plan};
 
-use super::{auto_reinit, replace};
+use super::replace;
 use crate::postgres::connect::lineage;
 use crate::postgres::context::ProgramError;
 use crate::postgres::pgdata;

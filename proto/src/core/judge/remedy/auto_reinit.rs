@@ -6,7 +6,6 @@
 use super::divergence::can_rewind;
 use super::{Allowed, Trouble};
 use crate::config::{Choice, ClusterConfig, Settings};
-use crate::core::reason::{Cause, Diagnosis};
 use crate::core::seen::{
     AutoReinit, DataDir, Job, LastReinit, Observation, Rejoin, RewindState, Sql, Stuck,
 };
@@ -54,8 +53,8 @@ fn lacks_wal(o: &Observation, rejoin: &Rejoin) -> Option<Stuck> {
         received: sample.receive_lsn,
         replayed: sample.replay_lsn,
     };
-    let lasts = match o.not_streaming {
-        Some(cause) => cause == Cause::WalRemoved,
+    let lasts = match o.wal_removed {
+        Some(known) => known,
         // Each refused WAL receiver seems to stream for a moment, after which the cause is determined again.
         None => rejoin.auto_reinit().is_some_and(|old| old.stuck == stuck),
     };
@@ -165,31 +164,18 @@ pub fn wait_for_turn(view: &ClusterView, s: &Settings) -> Duration {
     wait(s) + s.cluster.timing.loop_wait() * u32::try_from(before.count()).unwrap_or(0)
 }
 
-/// Extends the message of a decision with the condition that is missing, or with the time left.
-pub fn explained(message: Diagnosis, o: &Observation, rejoin: &Rejoin) -> Diagnosis {
+/// For a member that needs a new clone: the time left, or as the error what prevents an automatic reinit.
+pub fn outlook(o: &Observation, rejoin: &Rejoin) -> Option<Result<String, String>> {
     let job = o.job.as_ref().map(|running| &running.job);
     let waits = !matches!(job, Some(Job::Reinitialize { .. })) && !o.postgres.awaits_approval;
-    let Some(AutoReinit { wait, refusal, .. }) = rejoin.auto_reinit().filter(|_| waits) else {
-        return message;
-    };
+    let AutoReinit { wait, refusal, .. } = rejoin.auto_reinit().filter(|_| waits)?;
     let left = |due| match o.now.until(due).as_secs() {
         seconds @ ..120 => format!("{seconds} s"),
         seconds => format!("{} min", seconds.div_ceil(60)),
     };
-    let (outlook, cause) = match (wait, refusal) {
-        (Err(missing), _) => (format!("no automatic reinit: {missing}"), message.cause),
-        (Ok(wait), Some(why)) => (
-            format!(
-                "no automatic reinit: {why} (next check in {})",
-                left(wait.due)
-            ),
-            message.cause,
-        ),
-        (Ok(wait), None) => (
-            format!("automatic reinit in {}", left(wait.due)),
-            Some(Cause::ReinitPending),
-        ),
-    };
-    let text = format!("{}; {outlook}", message.text);
-    Diagnosis { cause, text }
+    Some(match (wait, refusal) {
+        (Err(missing), _) => Err(missing.clone()),
+        (Ok(wait), Some(why)) => Err(format!("{why} (next check in {})", left(wait.due))),
+        (Ok(wait), None) => Ok(left(wait.due)),
+    })
 }

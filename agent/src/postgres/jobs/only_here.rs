@@ -1,0 +1,54 @@
+//! Checks for `garden.auto_reinit` that nothing exists on this member alone. A check that cannot be made fails.
+
+use super::archive;
+use super::lost::Found;
+use crate::postgres::context::chain;
+use crate::postgres::pgdata::unarchived::Unarchived;
+use crate::postgres::pgdata::{self, controldata};
+use crate::postgres::shared::{JobCx, JobError};
+use proto::archive::Ledger;
+use proto::core::judge::remedy::auto_reinit::DELAYED;
+
+/// Fails if something may exist on this member alone. `found` is its diverged WAL.
+pub(super) async fn check(job: &JobCx, found: &Found) -> Result<(), JobError> {
+    if pgdata::inspect(job.ctx()).await.half_rewound() {
+        let dir = job.ctx().data_dir();
+        let noted = job.blocking(move || Ok(pgdata::auto_reinit::before_rewind(&dir)));
+        return noted.await?.map_err(JobError::other);
+    }
+    is_saved(job, found).await.map_err(JobError::other)
+}
+
+/// Whether all that only this member has is saved outside the data directory, or why not.
+pub(super) async fn is_saved(job: &JobCx, found: &Found) -> Result<(), String> {
+    // The rules know only the agent's configuration, and not PostgreSQL's own files.
+    let delay = archive::setting(job, "recovery_min_apply_delay").await;
+    match delay.as_deref() {
+        Some("0") => {}
+        Some(_) => return Err(DELAYED.into()),
+        None => return Err("recovery_min_apply_delay cannot be read".into()),
+    }
+    let fork = match found {
+        Found::Unknown => return Err("the WAL could not be compared with the leader's".into()),
+        Found::Nothing => None,
+        Found::Diverged(tail) => match &tail.not_kept {
+            _ if !tail.complete => return Err("the diverged WAL cannot be read to its end".into()),
+            Some(why) if tail.may_hold_commits() => {
+                return Err(format!("the diverged WAL is not saved, because {why}"));
+            }
+            _ => Some((tail.timeline, tail.fork)),
+        },
+    };
+    // The recovery before a rewind marks segments as ready even then.
+    if archive::setting(job, "archive_mode").await.as_deref() == Some("off") {
+        return Ok(());
+    }
+    let control = controldata::read_all(job.ctx()).await;
+    let control = control.map_err(|err| chain(&err))?;
+    let empty = Ledger::new(control.data.system_id, control.wal_segment);
+    let megabytes = job.ctx().cluster().native.unarchived_wal_max_mb;
+    let files = Unarchived::of(&job.ctx().data_dir());
+    let copy = move || files.copy_all(empty, fork, megabytes.saturating_mul(1 << 20));
+    let copied = job.blocking(copy).await;
+    copied.map_err(|err| format!("WAL that the archive lacks cannot be copied aside: {err}"))
+}
