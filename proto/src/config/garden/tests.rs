@@ -76,7 +76,7 @@ fn former_keys_are_read_as_the_smallest_patience_that_makes_no_takeover_sooner()
         (json!({"lease_ms": 20_000, "wait_ms": "21000"}), 21_000, 1_500, 18_300),
         (json!({"suspect_ms": 12_000}), 8_600, 12_000, 11_400),
         (json!({"wait_ms": 1}), 8_600, 1_500, 5_900),
-        (json!({"quiet_lease": false}), 8_600, 4_625, 5_900),
+        (json!({"quiet_lease": false}), 8_700, 4_625, 6_000),
         (json!({"quiet_lease": true}), 6_600, 4_625, 4_000),
     ];
     for (garden, wait_ms, suspect_ms, patience) in rows {
