@@ -21,7 +21,7 @@ pub(super) async fn check(job: &JobCx, mut above: Timeline) -> Result<Timeline, 
     let (ctx, dir) = (job.ctx(), job.ctx().data_dir());
     let state = &ctx.archive_wait.state;
     let is_limited = *state.borrow().need() != Need::Archive;
-    let restore = waits::restore_command(&ctx.config(), &ctx.cluster());
+    let restore = waits::command_in_force(ctx);
     let Some(restore) = restore.filter(|command| is_limited && !command.is_empty()) else {
         return Ok(above);
     };
