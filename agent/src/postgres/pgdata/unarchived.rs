@@ -17,6 +17,9 @@ use std::time::Duration;
 /// The directory in `pg_wal` from which `archive_command` reads a copy. Some tools refuse any path outside the data directory.
 const OFFERED: &str = "garden.offered";
 
+/// The ledger's file among the copies.
+const LEDGER: &str = "ledger.json";
+
 /// Held while the ledger's file is read and rewritten.
 static UPDATE: Mutex<()> = Mutex::new(());
 
@@ -72,7 +75,7 @@ impl Unarchived {
 
     fn update(&self, change: impl FnOnce(&mut Stored) -> io::Result<()>) -> io::Result<()> {
         let _turn = UPDATE.lock().unwrap_or_else(PoisonError::into_inner);
-        let path = self.copies.join("ledger.json");
+        let path = self.copies.join(LEDGER);
         // The other members replace a ledger that is lost.
         let before: Stored =
             serde_json::from_slice(&fs::read(&path).unwrap_or_default()).unwrap_or_default();
@@ -206,6 +209,11 @@ impl Unarchived {
         fork: Option<(Timeline, Lsn)>,
         limit: u64,
     ) -> io::Result<()> {
+        // A lost ledger would count every segment of a standby as archived.
+        match fs::read(self.copies.join(LEDGER)) {
+            Err(err) if err.kind() == io::ErrorKind::NotFound => {}
+            read => drop(serde_json::from_slice::<Stored>(&read?)?),
+        }
         self.update(|stored| {
             self.close(stored)?;
             ledger.merge(&stored.ledger);
@@ -319,5 +327,22 @@ mod tests {
         let copied = files.copied(&ledger).into_iter();
         let copied: Vec<_> = copied.map(|file| ledger.name(file)).collect();
         assert_eq!(copied, [name(2), name(3)]);
+    }
+
+    #[test]
+    fn a_ledger_that_cannot_be_read_does_not_count_as_an_empty_one() {
+        let root = tempfile::tempdir().expect("a temporary directory");
+        let name = "000000010000000000000001";
+        touch(&root, &format!("data/pg_wal/{name}"));
+        touch(&root, &format!("data/pg_wal/archive_status/{name}.done"));
+        let files = Unarchived::of(&root.path().join("data"));
+        let copy_all = || files.copy_all(Ledger::new(SystemId(7), 1 << 20), None, u64::MAX);
+        copy_all().expect("nothing is owed without a ledger");
+        let path = files.copies.join(LEDGER);
+        fs::create_dir_all(&path).expect("created");
+        assert!(copy_all().is_err(), "an unreadable file");
+        fs::remove_dir(&path).expect("removed");
+        fs::write(&path, "{").expect("written");
+        assert!(copy_all().is_err(), "a damaged file");
     }
 }
