@@ -129,6 +129,45 @@ fn the_release_counts_an_abort_unless_the_primary_has_worked() {
     assert_eq!([7, 8].map(released_with), [Some(3), Some(0)]);
 }
 
+#[test]
+fn a_standby_leader_that_runs_ends_a_series_of_aborts() {
+    let mut standby = scene("node3", far(), json!({}));
+    standby.m.aborts = after(Some(2));
+    let counts = [0, 8].map(|seconds| {
+        standby.o.now = NOW + Duration::from_secs(seconds);
+        standby.m = standby.decide().1;
+        standby.m.aborts.total()
+    });
+    assert_eq!(counts, [2, 0]);
+}
+
+#[test]
+fn a_crashed_leader_recovers_in_place_if_its_successor_could_not_commit_without_it() {
+    let hands_over = |(setting, site_of_node3)| {
+        let dynamic = json!({"synchronous_mode": "quorum", "synchronous_mode_strict": true,
+            "synchronous_cross_site": setting});
+        let sync = r#"{"leader":"node1","sync_standby":"node2,node3","quorum":1}"#;
+        let mut leader = leader(Aborts::default(), "{}", dynamic).key("sync", Some(sync));
+        for (name, role, site) in [
+            ("node1", "primary", "west"),
+            ("node2", "replica", "east"),
+            ("node3", "replica", site_of_node3),
+        ] {
+            let (key, record) = member(name, role);
+            let mut record: Value = serde_json::from_str(&record).expect("JSON");
+            record["site"] = json!(site);
+            leader = leader.key(&key, Some(&record.to_string()));
+        }
+        leader.down().job().0 == "crash-failover"
+    };
+    let layouts = [
+        ("remote_only", "east"),
+        ("remote_only", "north"),
+        ("prefer_remote", "east"),
+    ];
+    assert_eq!(layouts.map(hands_over), [false, true, true]);
+}
+
 /// node1's lease has run out in a pause, whose end it saw this many seconds ago.
 fn resumed(seconds: u64) -> Fixture {
     leader(Aborts::default(), "{}", json!({})).with(|scene| {

@@ -6,13 +6,13 @@
 
 use crate::core::judge::tenure::Lock;
 use crate::core::rules::context::Context;
-use crate::dcs::{MemberRecord, RecordState, Trouble};
+use crate::dcs::{MemberRecord, PgRole, RecordState, Trouble};
 
 /// Notes whether the leader works, and takes over the count of the last one. Runs before the rules in every decision.
 pub fn take_note(cx: &mut Context) {
     let Some(view) = cx.view() else { return };
     let works = |leader: &MemberRecord| {
-        leader.is_primary()
+        (leader.is_primary() || leader.role.as_deref() == Some(PgRole::StandbyLeader.as_str()))
             && leader.is_running()
             && !leader.trouble.is_some_and(Trouble::is_outage)
     };

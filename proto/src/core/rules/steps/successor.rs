@@ -2,6 +2,7 @@
 
 use super::peers::{self, Round};
 use crate::config::Tags;
+use crate::core::judge::sites::Sites;
 use crate::core::judge::{election, remedy};
 use crate::core::rules::context::Context;
 use crate::core::seen::{PeerAnswer, PeerStatus, RunningJob, Sql};
@@ -158,12 +159,18 @@ pub fn costs_nothing(cx: &Context) -> bool {
         let tags = Tags(member.record.tags.clone());
         **name != cx.settings.me && member.record.is_running() && !tags.nosync() && !tags.nostream()
     };
+    let Some(view) = cx.view() else { return false };
+    let ready = Vec::from_iter(view.members.iter().filter(is_ready).map(|(name, _)| name));
+    // Under strict `remote_only`, a successor commits nothing without a standby in another site.
+    let has_standby = |successor: &&MemberName| {
+        let sites = Sites::of(view, &cx.settings.cluster, successor).filter(Sites::is_strict);
+        sites.is_none_or(|sites| ready.iter().any(|name| sites.is_remote(name.as_str())))
+    };
     cx.commits_wait()
         && cx.is_native()
         && remedy::is_automatic(cx.settings, cx.seen.postgres.control.as_ref())
-        && cx
-            .view()
-            .is_some_and(|view| view.members.iter().filter(is_ready).count() >= 2)
+        && ready.len() >= 2
+        && ready.iter().all(has_standby)
 }
 
 /// When a requested failover stops waiting for the shutdown checkpoint of a healthy primary, which saves a rewind:
