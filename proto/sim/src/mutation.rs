@@ -2,7 +2,6 @@
 //! simulated agent or in what it hands to the real core; the core itself has none.
 
 use super::aimed;
-use super::defects::schedules;
 use super::faults::Kind;
 use super::run::{Nursery, Plan, Shape};
 
@@ -88,7 +87,6 @@ mutations! {
     RestoreUnlimited = "PostgreSQL waits for restore_command without a limit",
     ArchiverAwaited = "a replaced leader waits for its archiver without a limit",
     PinDisconnects = "a failed lookup changes the connection of a standby that streams",
-    VoterUnpinned = "a candidate needs DNS to fetch WAL from a voter",
     RejoinNeedsConnection = "a member needs a free connection of the leader to rejoin",
     // Data.
     WalEndUnread = "a rewound standby waits for a source that is gone",
@@ -119,10 +117,6 @@ impl Mutation {
         let random = match self {
             Self::VotersStayConnected => Some(Plan::of_seed(seed).with_unattended_primary(1)),
             Self::TimelineGuessed => Some(Plan::of_seed(seed).with_failed_measurements(1)),
-            Self::VoterUnpinned => Some(Plan {
-                seed,
-                ..schedules::commits_on_a_voter_without_dns()
-            }),
             Self::RestoreUnlimited
             | Self::ArchiverAwaited
             | Self::LimitsFixed

@@ -50,3 +50,15 @@ pub(super) async fn pin(upstream: &Upstream) -> String {
         ),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_address_of_a_voter_is_pinned_like_that_of_a_leader() {
+        let (name, conn_url) = ("b".into(), "postgres://db2:5432/postgres".into());
+        let voter = Upstream::Voter { name, conn_url };
+        assert_eq!(host_of(&voter).as_deref(), Some("db2"));
+    }
+}

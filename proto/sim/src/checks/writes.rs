@@ -75,8 +75,7 @@ impl World {
     fn only_the_primarys_agent_is_stopped(&self) -> bool {
         let is_alone = |n| self.checks.started_alone.contains(&n) && self.nodes[n].pg.writable();
         let mut lasting = self.hits.keys().map(|index| self.faults[*index].kind);
-        self.conditions.lasting.crowd.is_some()
-            && (0..self.nodes.len()).any(is_alone)
+        (0..self.nodes.len()).any(is_alone)
             && (0..self.nodes.len()).all(|n| is_alone(n) || self.is_fit(n))
             && lasting.all(|kind| kind == Kind::StartedAlone)
     }
@@ -99,12 +98,10 @@ impl World {
 
     fn faults_are_clear_cut(&self) -> bool {
         // A member whose watchdog has failed is no candidate, but it votes.
-        let new = self.conditions.lasting.crowd.is_some();
         let counts = |kind| match kind {
-            Kind::WatchdogFails => true,
-            Kind::Foreigner => new,
+            Kind::WatchdogFails | Kind::Foreigner => true,
             // Other programs do not limit the command.
-            Kind::RestoreHangs => new && self.faults.iter().all(|f| f.kind != Kind::Patroni),
+            Kind::RestoreHangs => self.faults.iter().all(|f| f.kind != Kind::Patroni),
             _ => is_clear_cut(kind),
         };
         let mut lasting = self.hits.keys().map(|index| self.faults[*index].kind);

@@ -168,15 +168,3 @@ pub fn slow_promotions(nodes: usize, sync: &'static str) -> Plan {
     plan.conditions.promotion = 70 * SEC;
     plan
 }
-
-/// DNS is down, and only a member that cannot lead has the last commits.
-pub fn commits_on_a_voter_without_dns() -> Plan {
-    let faults = [
-        (FailoverTag, SECOND, 0, 200_000),
-        (CutPg, LEADER, 6_000, 3_000),
-        (PowerLoss, LEADER, 8_000, 150_000),
-    ];
-    let mut plan = Plan::written(trio("quorum"), &faults);
-    plan.conditions.lasting.lookup = Some(5 * SEC);
-    plan
-}

@@ -5,7 +5,6 @@ use super::super::clock::{MS, T};
 use super::super::mutation::Mutation;
 use super::super::world::World;
 use super::{Run, Step};
-use proto::core::seen::Upstream;
 
 impl World {
     /// Called whenever the agent looks at its server or configures it. A standby that streams keeps its connection.
@@ -25,11 +24,8 @@ impl World {
 
     /// Whether a new WAL receiver looks up its upstream in vain.
     pub(super) fn lookup_fails(&mut self, n: usize) -> bool {
-        let omits_voters = self.has(Mutation::VoterUnpinned);
         let pg = &mut self.nodes[n].pg;
-        let is_omitted = omits_voters && matches!(pg.upstream, Upstream::Voter { .. });
-        let has_address = pg.is_pinned && !is_omitted;
-        let Some(takes) = self.conditions.lasting.lookup.filter(|_| !has_address) else {
+        let Some(takes) = self.conditions.lasting.lookup.filter(|_| !pg.is_pinned) else {
             return false;
         };
         pg.looks_up_until = self.now + takes;

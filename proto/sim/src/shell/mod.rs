@@ -125,11 +125,8 @@ impl World {
         if forgets {
             node.disk.cut_off_epoch = None;
         }
-        o.remembered = node
-            .disk
-            .remembered
-            .clone()
-            .filter(|_| !node.patroni && !node.first_version);
+        let remembers = !node.patroni && !node.first_version;
+        o.remembered = node.disk.remembered.clone().filter(|_| remembers);
         let s = self.settings_of(n);
         let ttl = s.cluster.timing.ttl();
         let agent = Agent {

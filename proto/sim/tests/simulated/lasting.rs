@@ -1,8 +1,7 @@
-//! Writes continue while a neighbour stays broken. Each plan fails with a former rule. Member 0 is the first leader.
+//! Writes continue while a neighbour stays broken. Member 0 is the first leader.
 
 use crate::fixed::with_seeds;
 use sim::clock::SEC;
-use sim::defects::schedules;
 use sim::faults::Kind::*;
 use sim::mutation::Mutation;
 use sim::run::presets::USUAL;
@@ -57,8 +56,16 @@ fn commits_do_not_wait_when_dns_fails_and_the_archive_needs_it() {
 
 #[test]
 fn a_candidate_fetches_wal_from_a_voter_without_dns() {
-    let plan = schedules::commits_on_a_voter_without_dns();
-    fails_only_with(Mutation::VoterUnpinned, plan);
+    let faults = [
+        (FailoverTag, 2, 0, 200_000),
+        (Shutdown, 1, 1_000, 10_000),
+        (PowerLoss, 0, 8_000, 150_000),
+    ];
+    let mut plan = Plan::written(Shape::of(&USUAL, 3, "quorum"), &faults);
+    plan.conditions.lasting.lookup = Some(5 * SEC);
+    with_seeds(5, plan, |run| {
+        run.reached("race-fetch-wal") && run.writable_after < 60 * SEC
+    });
 }
 
 #[test]

@@ -28,7 +28,7 @@ const OLDER_DISKS_ONE_IN: u64 = 6;
 const TRIED_BACKUPS_ONE_IN: u64 = 12;
 const UNATTENDED_ONE_IN: u64 = 8;
 const FOREIGNERS_ONE_IN: u64 = 12;
-const LASTING_ONE_IN: u64 = 0;
+const LASTING_ONE_IN: u64 = 6;
 const AUTO_REINIT_ONE_IN: u64 = 6;
 const MEASUREMENTS_ONE_IN: u64 = 6;
 
