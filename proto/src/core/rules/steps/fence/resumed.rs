@@ -33,6 +33,7 @@ pub fn reclaims_until(cx: &Context) -> Option<MonoTime> {
     let has_no_rival = record.state == RecordState::Held
         && record.owner == cx.settings.me
         && sample.timeline >= view.highest_timeline()
+        && epochs::highest_epoch(cx) <= record.epoch
         && epochs::led_last(cx)
         && outdated::knows_cluster(cx)
         && cx.foreign_system().is_none();
