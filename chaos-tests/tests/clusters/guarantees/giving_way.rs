@@ -4,19 +4,17 @@ use super::quorum;
 use crate::networked::scene;
 use chaos_tests::operate::NOTICED;
 use chaos_tests::{Member, wait};
-use serde_json::{Value, json};
 use std::io::Write;
 
-/// The leader reboots, and `setting` makes each promotion take longer than `ttl` (20 s).
-fn writes_return(dynamic: Value, setting: &str) {
-    scene(3, dynamic, async |scene| {
+/// Each promotion takes longer than `ttl` (20 s). The agent would cut a slow `restore_command` short.
+const SLOW: &str = "recovery_end_command = 'sleep 25'";
+
+#[test]
+fn a_promotion_ends_although_a_script_delays_each_beyond_ttl() {
+    scene(3, quorum(), async |scene| {
         for member in scene.cluster.members() {
-            // The agent does not limit a command in this file.
             let path = member.data_dir().join("postgresql.base.conf");
-            writeln!(
-                std::fs::File::options().append(true).open(path)?,
-                "{setting}"
-            )?;
+            writeln!(std::fs::File::options().append(true).open(path)?, "{SLOW}")?;
             member.sql("SELECT pg_reload_conf()").await?;
         }
         scene.member(0)?.lose()?;
@@ -30,16 +28,4 @@ fn writes_return(dynamic: Value, setting: &str) {
         scene.writable().await?;
         scene.one_primary()
     });
-}
-
-#[test]
-fn a_promotion_ends_although_the_archive_delays_each_beyond_ttl() {
-    // Only a promotion asks for the history of the first timeline.
-    let slow = "restore_command = 'test %f != 00000001.history || sleep 25; exit 1'";
-    writes_return(json!({}), slow);
-}
-
-#[test]
-fn a_promotion_ends_although_a_script_delays_each_beyond_ttl() {
-    writes_return(quorum(), "recovery_end_command = 'sleep 25'");
 }
