@@ -7,17 +7,25 @@ use std::fs::File;
 use std::io::{Read, Write};
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// More than the largest Ethernet frame.
 const FRAME_BYTES: usize = 2048;
+
+static IS_LOSSY: AtomicBool = AtomicBool::new(false);
+
+/// Makes all cables lose frames from now on. With losses, the first clones of a cluster would take many minutes.
+pub(crate) fn begin_losses() {
+    IS_LOSSY.store(true, Ordering::Relaxed);
+}
 
 /// What a cable does to the frames of each direction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Wire {
     /// How long a frame takes.
     pub delay: Duration,
-    /// How many of a hundred frames are lost.
+    /// How many of a hundred frames are lost, once the cluster is set up.
     pub loss_percent: u8,
 }
 
@@ -35,7 +43,7 @@ impl Wire {
         std::thread::spawn(move || {
             let mut frame = [0; FRAME_BYTES];
             while let Ok(length) = (&*from).read(&mut frame) {
-                if fastrand::u8(..100) >= self.loss_percent {
+                if !IS_LOSSY.load(Ordering::Relaxed) || fastrand::u8(..100) >= self.loss_percent {
                     // The receiving thread outlives this one.
                     let _ = send.send((Instant::now() + self.delay, frame[..length].to_vec()));
                 }

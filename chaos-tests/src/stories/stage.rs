@@ -128,6 +128,7 @@ impl Stage {
         let leader = stage.healthy(BOOTSTRAP_LIMIT).await?.leader;
         workload::create_table(stage.member(leader)?.postgres_port).await?;
         habits::live_in(&stage).await?;
+        crate::wire::begin_losses();
         Ok(stage)
     }
 
