@@ -45,15 +45,13 @@ pub static CASES: [Case; 6] = [
 ];
 
 impl Case {
-    /// Whether we have met the target, and a line with both pauses.
-    pub fn judge(&self, ours: &Outcome, patronis: &Outcome) -> (bool, String) {
-        let pause = |outcome: &Outcome| match self.counts_from_end {
-            true => outcome.outage_afterwards,
-            false => outcome.outage,
-        };
-        let (ours, patronis) = (pause(ours), pause(patronis));
-        let line = format!("pause: {ours:.1} s with garden-agent, {patronis:.1} s with Patroni");
-        (ours <= patronis / 2.0, line)
+    /// The outcome, with only the time without writes that counts in this case.
+    pub fn counted(&self, outcome: &Outcome) -> Outcome {
+        let mut outcome = outcome.clone();
+        if self.counts_from_end {
+            outcome.outage = outcome.outage_afterwards;
+        }
+        outcome
     }
 }
 

@@ -150,10 +150,13 @@ impl Search {
         let both = self.both(story, false)?;
         let outcomes = both.ours.first().zip(both.patronis.first());
         let (ours, patronis) = outcomes.context("the case has no act")?;
-        let (is_met, pauses) = case.judge(ours, patronis);
-        let word = match is_met {
+        let (ours, patronis) = (case.counted(ours), case.counted(patronis));
+        let (pause, theirs) = (ours.outage, patronis.outage);
+        let pauses = format!("pause: {pause:.1} s with garden-agent, {theirs:.1} s with Patroni");
+        let verdict = verdict::compare(story, &[ours], &[patronis]);
+        let word = match pause <= theirs / 2.0 {
             _ if both.is_broken() => "BROKEN",
-            _ if both.is_worse() => "WORSE",
+            _ if matches!(verdict, Verdict::Worse(_)) => "WORSE",
             true => "on target",
             false => "over half",
         };
