@@ -91,6 +91,9 @@ fn unrest(cluster: &Cluster, calm: Duration) -> Option<String> {
     if cluster.config.pause {
         return Some("the cluster is paused".into());
     }
+    if view.procedure {
+        return Some("an upgrade or a restore is in progress".into());
+    }
     if view.failover.is_some() {
         return Some("a switchover or failover is pending".into());
     }

@@ -50,6 +50,14 @@ pub fn loss(patient: &Patient<'_>, notes: &mut Notes) {
     }
     if config.synchronous_cross_site != CrossSite::Any {
         members(cluster, has_several, notes);
+        if has_several && !config.use_pg_rewind {
+            let text = format!(
+                "after a failover to another site, the old leader's neighbours can be ahead and cannot rejoin without a \
+                 rewind. Run `gardenctl edit-config {} --set postgresql.use_pg_rewind=true`",
+                cluster.scope
+            );
+            notes.warn(CHECK, text);
+        }
     }
     commits(cluster, notes);
     if has_several && cluster.leader().is_some() {

@@ -241,6 +241,9 @@ fn doctor_finds_a_cluster_that_ignores_its_sites_and_a_leader_without_one() {
         doctor_says(&scene, "expected any or prefer_remote or remote_only").await?;
         set(json!("prefer_remote")).await?;
         waits_for(&scene, WEST).await?;
+        let no_rewind = json!({"postgresql": {"use_pg_rewind": false}});
+        scene.cluster.patch(no_rewind).await?;
+        doctor_says(&scene, "cannot rejoin without a rewind").await?;
         let node1 = scene.member(0)?;
         let file = std::fs::read_to_string(&node1.config)?;
         std::fs::write(&node1.config, file.replace("site: east\n", ""))?;
