@@ -97,6 +97,22 @@ fn after_an_abort_a_crashed_leader_recovers_in_place() {
 }
 
 #[test]
+fn a_leader_that_cannot_log_in_to_prepare_its_promotion_gives_way_at_once() {
+    let gives_way = |locked_out| {
+        let sync = r#"{"leader": "node1", "sync_standby": "node2"}"#;
+        let leader = leader(Aborts::default(), "{}", json!({"synchronous_mode": true}));
+        let leader = leader.key("sync", Some(sync)).with(|scene| {
+            promotes(scene, 1);
+            if let Sql::Sample(sample) = &mut scene.o.postgres.sql {
+                sample.locked_out = locked_out;
+            }
+        });
+        leader.job().0 == "promotion-stuck"
+    };
+    assert_eq!([false, true].map(gives_way), [false, true]);
+}
+
+#[test]
 fn an_operators_failover_does_not_wait_for_a_doubled_limit() {
     let leader = leader(after(Some(5)), FAILOVER, json!({}));
     let (decision, memory) = leader.with(|scene| promotes(scene, 3)).decide();

@@ -86,11 +86,16 @@ fn slow_start(cx: &Context) -> Option<Finding> {
 /// WAL replay counts as progress, because the other members would have to replay the same WAL.
 fn stuck_promotion(cx: &Context) -> Option<Finding> {
     let moved_at = cx.memory.promotion.as_ref()?.moved_at();
-    Some((
-        Cause::StuckPromotion,
-        moved_at,
-        cx.settings.cluster.timing.ttl(),
-    ))
+    // Synchronous standbys cannot be set without a session, so this promotion cannot begin. The worst case: another
+    // member leads although the login would have been repaired a moment later.
+    let is_hopeless = cx.sample().is_some_and(|sample| sample.locked_out)
+        && cx.settings.cluster.is_synchronous()
+        && !cx.being_promoted();
+    let limit = match is_hopeless {
+        true => Duration::ZERO,
+        false => cx.settings.cluster.timing.ttl(),
+    };
+    Some((Cause::StuckPromotion, moved_at, limit))
 }
 
 /// The stop within a restart has no time limit, and would keep a failover waiting.
