@@ -90,6 +90,17 @@ impl Admitted {
             Exclusion::Ourselves if cx.lock == Lock::Inherited && !cx.is_native() => {
                 reattach(cx, view, &session)
             }
+            // Our etcd lease may have expired, and a new one can take longer than our primary may wait. A renewal of
+            // `/record` writes `/leader` again.
+            Exclusion::Ourselves
+                if cx.lock == Lock::Inherited
+                    && !cx.paused()
+                    && cx.seen.now >= session.sent_at + session.ttl =>
+            {
+                let mut txn = free_lock(cx, view, &self.0, false);
+                txn.then.retain(|op| *op.key() != Key::Leader);
+                Some(txn)
+            }
             Exclusion::LockFree
             | Exclusion::Operator
             | Exclusion::Ourselves
