@@ -4,7 +4,7 @@ use super::Patient;
 use super::notes::Notes;
 use crate::access::cluster::Cluster;
 use garden_report::rest::cluster::host_and_port;
-use proto::config::CrossSite;
+use proto::config::{CrossSite, parse_bool};
 use proto::core::judge::defaults::joined;
 use proto::core::judge::sites::Sites;
 use std::collections::BTreeMap;
@@ -50,7 +50,7 @@ pub fn loss(patient: &Patient<'_>, notes: &mut Notes) {
     }
     if config.synchronous_cross_site != CrossSite::Any {
         members(cluster, has_several, notes);
-        if has_several && !config.use_pg_rewind {
+        if has_several && !rewinds(cluster) {
             let text = format!(
                 "after a failover to another site, the old leader's neighbours can be ahead and cannot rejoin without a \
                  rewind. Run `gardenctl edit-config {} --set postgresql.use_pg_rewind=true`",
@@ -65,6 +65,13 @@ pub fn loss(patient: &Patient<'_>, notes: &mut Notes) {
                     server in a third site";
         notes.else_pass(CHECK, patient.statuses().evidence, text);
     }
+}
+
+/// Whether the dynamic configuration turns `pg_rewind` on.
+fn rewinds(cluster: &Cluster) -> bool {
+    let document = cluster.view.config.document();
+    let value = document.and_then(|it| it.get("postgresql")?.get("use_pg_rewind"));
+    value.and_then(parse_bool) == Some(true)
 }
 
 /// Reports the members that would not apply `synchronous_cross_site` as leaders.
