@@ -125,16 +125,17 @@ fn crossing(aim: &mut Aim<'_>) {
     let (from, silence) = aim.lengthen_lease();
     let lasts = 2 * silence;
     aim.on(Kind::CutEtcd, aim.p, (from, lasts));
-    // A running agent would stop the primary when the first standby disconnects.
+    // The agent runs just long enough for the first standby to hear from it. Otherwise it would stop the primary.
     let frozen = silence + aim.ms(600, 1_000);
     aim.on(Kind::AgentFreeze, aim.p, (from, frozen));
+    aim.on(Kind::AgentFreeze, aim.p, (from + frozen + 100, silence));
     let parted = silence + aim.ms(1_200, 2_500);
     aim.cut(Kind::CutPg, aim.p, aim.b, (from, parted));
     aim.cut(Kind::CutAgents, aim.p, aim.a, (from, lasts));
     let gone = aim.ms(1_700, 2_700);
     aim.cut(Kind::CutPg, aim.p, aim.a, (from + gone, lasts));
     let most = aim.ms(500, 1_500);
-    let slow = (from + silence + aim.ms(2_300, 3_100), aim.ms(1_000, 2_500));
+    let slow = (from + silence + aim.ms(1_800, 2_800), aim.ms(1_000, 2_500));
     aim.slow_etcd(slow, most);
 }
 

@@ -161,6 +161,22 @@ pub fn leader_reaches_only_the_agents() -> Plan {
     )
 }
 
+/// A leader with a grown lease and without etcd reaches only a standby that has already disconnected from it.
+pub fn leader_reaches_a_disconnected_standby() -> Plan {
+    let faults = [
+        (AgentFreeze, LEADER, 0, 2_500),
+        (AgentFreeze, LEADER, 5_000, 9_600),
+        (CutEtcd, LEADER, 5_000, 18_000),
+        (CutPg, SECOND, 5_000, 10_000),
+        (CutAgents, LEADER, 5_000, 18_000),
+        (CutPg, LEADER, 6_800, 18_000),
+    ];
+    let mut plan = Plan::written(trio("quorum"), &faults);
+    // The machine does not accept connections either.
+    plan.faults[1].dice = 0;
+    plan
+}
+
 /// The leader reboots, and each promotion takes longer than twice `ttl`.
 pub fn slow_promotions(nodes: usize, sync: &'static str) -> Plan {
     let shape = Shape::of(&DEFAULTS, nodes, sync);

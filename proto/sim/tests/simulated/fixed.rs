@@ -55,7 +55,8 @@ pass!(
     standby_crashes_in_an_outage,
     leader_lost_in_a_bulk_load,
     switchover_with_a_backlog,
-    leader_reaches_only_the_agents
+    leader_reaches_only_the_agents,
+    leader_reaches_a_disconnected_standby
 );
 
 fn is_calm(outcome: &Outcome) -> bool {
