@@ -254,7 +254,10 @@ fn last_reached(
 ) -> MonoTime {
     let reached = |name| {
         let is_ours = |answer: &&PeerAnswer| match &answer.status {
-            Some(status) => status.epoch <= epoch,
+            // A standby that has disconnected responds too, but another one can count its cut-off and take over.
+            Some(status) => {
+                status.epoch <= epoch && (status.attached || status.streaming || status.agent_only)
+            }
             None if answer.host == Host::Refuses => !has_disconnected(cx, name),
             None => answer.host != Host::Silent,
         };
@@ -399,6 +402,26 @@ mod tests {
             .fencing
             .note_refusals(NOW - SECOND, NOW - SECOND / 2);
         assert_eq!(found(&scene), Refusals::Recent);
+    }
+
+    #[test]
+    fn a_standby_that_has_disconnected_does_not_count_as_reached() {
+        let since = NOW - SECOND;
+        for (attached, reached) in [(true, NOW), (false, since)] {
+            let mut scene = refused_by(&["b", "c"], quorum());
+            let answer = PeerAnswer {
+                asked_at: NOW,
+                status: Some(crate::core::seen::PeerStatus {
+                    attached,
+                    ..Default::default()
+                }),
+                ..PeerAnswer::default()
+            };
+            scene.seen.peers.insert("b".into(), answer);
+            let cx = context(&scene);
+            let found = last_reached(&cx, Epoch(1), since, &peers::known(&cx), 2);
+            assert_eq!(found, reached);
+        }
     }
 
     #[test]
