@@ -7,7 +7,7 @@ use proto::core::judge::remedy::auto_reinit;
 const WAIT: u64 = 600;
 
 fn peer(name: &str, change: Value) -> String {
-    let mut record = object(serde_json::from_str(&member(name, "replica").1).unwrap());
+    let mut record = object(serde_json::from_str(&member(name, "replica").1).expect("JSON"));
     record.insert("replication_state".into(), "streaming".into());
     record.extend(object(change));
     Value::Object(record).to_string()
