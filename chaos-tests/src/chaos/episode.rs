@@ -274,7 +274,8 @@ impl Episode {
 /// Waits until the cluster is healthy, and counts the members that are cloned meanwhile.
 async fn recover_unaided(cluster: &Cluster, limit: Duration, run: &mut Run) -> Result<Settled> {
     let logged: Vec<usize> = cluster.members().iter().map(Member::log_bytes).collect();
-    let settled = cluster.settle(limit).await;
+    // A standby whose WAL is gone reports that it streams for a moment at each attempt.
+    let settled = cluster.steady(REST, limit).await;
     for (member, from) in cluster.members().iter().zip(logged) {
         run.reinits += usize::from(member.log_since(from).contains("pg_basebackup done"));
     }
