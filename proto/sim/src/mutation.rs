@@ -3,6 +3,7 @@
 
 use super::aimed;
 use super::faults::Kind;
+use super::run::presets::USUAL;
 use super::run::{Nursery, Plan, Shape};
 
 macro_rules! mutations {
@@ -108,6 +109,17 @@ const LEASES: &[Kind] = &[
     Kind::AgentCrash,
 ];
 
+/// Failovers in a cluster whose commits wait until the old primary has rejoined.
+fn strict_pair(seed: u64) -> Plan {
+    let shape = Shape {
+        strict: true,
+        wipe: true,
+        ..Shape::of(&USUAL, 2, "quorum")
+    };
+    let rng = &mut fastrand::Rng::with_seed(seed ^ 0xbad);
+    Plan::among(&[Kind::Isolate, Kind::PowerLoss], shape, false, seed, rng)
+}
+
 impl Mutation {
     /// The plan for a seed with this mutation: a targeted plan, or a random one with relevant faults.
     pub fn plan(self, seed: u64, nursery: &mut Nursery) -> Plan {
@@ -120,8 +132,8 @@ impl Mutation {
             Self::RestoreUnlimited
             | Self::ArchiverAwaited
             | Self::LimitsFixed
-            | Self::PinDisconnects
-            | Self::RejoinNeedsConnection => Some(Plan::of_seed(seed).with_lasting_conditions(1)),
+            | Self::PinDisconnects => Some(Plan::of_seed(seed).with_lasting_conditions(1)),
+            Self::RejoinNeedsConnection => Some(strict_pair(seed).with_lasting_conditions(1)),
             Self::LocalFillsIn => Some(Plan::remote_only_with_losses(seed)),
             Self::SenderTrusted => Some(Plan::isolated_with_foreigner(seed)),
             Self::TriedBackupTrusted => Some(Plan::of_seed(seed).with_tried_backup(1)),
