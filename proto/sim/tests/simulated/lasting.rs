@@ -86,11 +86,14 @@ fn the_only_standby_rejoins_a_leader_whose_connections_wait_for_it() {
 fn a_name_counts_again_although_all_clients_wait_for_its_member() {
     let faults = [(Foreigner, 1, 6_000, 28_000), (PowerLoss, 0, 14_500, 4_400)];
     let shape = Shape {
+        // Without slots, only the address tells the two apart.
+        preset: None,
         strict: true,
         ..Shape::of(&USUAL, 2, "on")
     };
     let mut plan = with_hanging_archive(Plan::written(shape, &faults));
     plan.faults[0].dice = 0;
+    plan.conditions.lasting.lookup = Some(SEC / 5);
     plan.conditions.lasting.crowd = Some(Crowd::Users);
     with_seeds(10, plan, |run| run.lost == 0);
 }
