@@ -95,5 +95,5 @@ fn a_name_counts_again_although_all_clients_wait_for_its_member() {
     plan.faults[0].dice = 0;
     plan.conditions.lasting.lookup = Some(SEC / 5);
     plan.conditions.lasting.crowd = Some(Crowd::Users);
-    with_seeds(10, plan, |run| run.lost == 0);
+    with_seeds(30, plan, |run| run.lost == 0);
 }

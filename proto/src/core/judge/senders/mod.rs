@@ -130,12 +130,31 @@ pub fn review(question: &Question<'_>, known: &mut NameUse) -> Review {
         needs_sample: has_report || (is_odd && question.sampled_at <= check.since),
         terminate: Vec::new(),
     };
-    known.check = Some(check);
     if let Some(foreign) = &mut known.foreign {
-        foreign.seen_at = now;
-        review.terminate = to_terminate(question, foreign, &senders);
+        if !only_the_member_is_left(question, &check, foreign, &senders) {
+            foreign.seen_at = now;
+            review.terminate = to_terminate(question, foreign, &senders);
+        } else if now.since(foreign.seen_at) >= question.config.timing.ttl() {
+            known.foreign = None;
+        }
     }
+    known.check = Some(check);
     review
+}
+
+/// Whether the member has just reported that it streams from us, with all WAL that the only sender has confirmed. Its
+/// address stays unfamiliar until new WAL is written, which may never happen while all clients wait for this standby.
+fn only_the_member_is_left(
+    question: &Question<'_>,
+    check: &SenderCheck,
+    foreign: &ForeignSender,
+    senders: &[&WalSender],
+) -> bool {
+    let patience = question.config.native.patience.duration();
+    matches!(senders, [only] if !foreign.pids.contains(&only.pid))
+        && check.agreed
+        && question.now.since(check.claimed_at) < patience
+        && !question.cascades()
 }
 
 /// Stores a finding. Returns its reason, unless that has been reported.
