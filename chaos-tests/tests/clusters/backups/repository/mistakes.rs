@@ -270,7 +270,7 @@ fn the_limit_holds_while_pgbackrest_hangs() {
         let switch = "SELECT pg_create_restore_point('test'), pg_switch_wal()";
         leader.sql(switch).await?;
         chaos_tests::wait::until("a hanging call", backups::LIMIT, || async {
-            let waits = "grep -qa 'archive-pus[h].pg_wal/' /proc/[0-9]*/cmdline";
+            let waits = "grep -qa 'archive-pus[h].--pg1-path' /proc/[0-9]*/cmdline";
             shell(leader, waits).map_err(|error| error.to_string())
         })
         .await?;
