@@ -49,6 +49,9 @@ pub struct Args {
     /// The stanza in the repository. Default: garden.backup.stanza, or the scope
     #[arg(long, value_name = "NAME")]
     stanza: Option<String>,
+    /// PostgreSQL's programs, for a backup of another major version. Default: postgresql.bin_dir
+    #[arg(long, value_name = "DIR")]
+    bin_dir: Option<PathBuf>,
     /// Only choose the backup
     #[arg(long)]
     dry_run: bool,
@@ -79,7 +82,11 @@ pub fn main(args: &Args) -> Result<()> {
     // A member's disk has the settings that `edit-config` has made since the bootstrap.
     let cached = local.data_dir().and_then(|dir| pgdata::read_dynamic(&dir));
     let dynamic = cached.or_else(|| local.bootstrap_dcs()).unwrap_or_default();
-    let (config, _) = local.effective(&dynamic)?;
+    let (mut config, _) = local.effective(&dynamic)?;
+    // After an upgrade, the old directory in the configuration stands for the new one.
+    if let Some(dir) = &args.bin_dir {
+        config.postgresql.bin_dir = Some(std::path::absolute(dir)?);
+    }
     ensure!(
         args.dry_run || !nix::unistd::geteuid().is_root(),
         "root must not run PostgreSQL: run this command as its user, as with `runuser -u postgres --`"

@@ -154,8 +154,8 @@ async fn system(
         let end = systems::left_at(&timelines, until).filter(|_| !is_reachable);
         bail!(
             "a major upgrade has changed the cluster to PostgreSQL {new}, of which there is no backup from before the target. \
-             For the data of PostgreSQL {old}, without any commit of version {new}, set postgresql.bin_dir to the programs of \
-             version {old}, and run `garden-agent recover --to {to} --accept-short --into DIR CONFIG`",
+             For the data of PostgreSQL {old}, without any commit of version {new}, run \
+             `garden-agent recover --to {to} --accept-short --into DIR --bin-dir PROGRAMS_OF_{old} CONFIG`",
             new = database.version,
             old = other.version,
             to = end.map(time).or(target).unwrap_or(time(other.stop)),

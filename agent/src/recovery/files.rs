@@ -45,7 +45,7 @@ pub(super) async fn adopt(copy: &Programs, request: &Request) -> Result<()> {
 pub(super) fn same_version(version: u32, installed: u32) -> Result<()> {
     ensure!(
         version == installed,
-        "the backup is from PostgreSQL {version}, but postgresql.bin_dir has version {installed}: set it to the programs of version {version}"
+        "the backup is from PostgreSQL {version}, but postgresql.bin_dir has version {installed}: pass the programs of version {version} to `garden-agent recover --bin-dir DIR`"
     );
     Ok(())
 }

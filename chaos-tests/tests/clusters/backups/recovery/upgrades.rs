@@ -12,8 +12,8 @@ use serde_json::json;
 fn recover(cluster: &Cluster, version: u32, options: &str) -> Result<String> {
     let (agent, dir) = (cluster.binaries().agent.display(), cluster.dir().display());
     let command = format!(
-        "rm -rf copy; PATRONI_POSTGRESQL_BIN_DIR={dir}/pg{version} TMPDIR=$PWD \
-         {agent} recover patroni.yml --from $PWD/snapshot --into copy --query \"{ROWS}\" {options} || true"
+        "rm -rf copy; TMPDIR=$PWD \
+         {agent} recover patroni.yml --bin-dir {dir}/pg{version} --from $PWD/snapshot --into copy --query \"{ROWS}\" {options} || true"
     );
     shell(cluster.member(0)?, &command)
 }
