@@ -101,7 +101,9 @@ fn an_interrupted_rewind_needs_no_operator() {
         (Shutdown, &USUAL, 2, "recopy"),
     ] {
         let hits = std::cell::Cell::new(0);
-        for at in (20_000..25_000).step_by(500) {
+        // A quick run has one seed, so the steps must be shorter than a rewind.
+        let step = if sim::effort::is_quick() { 50 } else { 500 };
+        for at in (20_000..25_000).step_by(step) {
             let plan = diverges(Shape::of(preset, nodes, "quorum"), &[(kind, 0, at, 3_000)]);
             with_every_seed(plan, |o| {
                 hits.set(hits.get() + u32::from(o.reached(rule)));
