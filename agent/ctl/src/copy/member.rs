@@ -151,22 +151,22 @@ impl<'a> Member<'a> {
     }
 
     /// Waits until the agent has stopped working on this copy. `None` if the agent does not know it any longer.
-    /// With `tells`, prints how far a search has come.
-    async fn settled(self, id: u64, tells: bool) -> CtlResult<Option<Status>> {
-        let mut told = 0;
+    /// With `prints`, prints how far a search has come.
+    async fn settled(self, id: u64, prints: bool) -> CtlResult<Option<Status>> {
+        let mut printed = 0;
         let progress = Progress::start(self.name.to_string());
         let (began, mut heard) = (Instant::now(), Instant::now());
         let outcome = loop {
             let status = self.status().await;
             let status = status.map(|status| status.filter(|status| status.id == id));
             if let Ok(Some(status)) = &status
-                && tells
+                && prints
             {
-                for note in status.searched.iter().skip(told) {
+                for note in status.searched.iter().skip(printed) {
                     progress.clear();
                     say!("{note}");
                 }
-                told = status.searched.len();
+                printed = status.searched.len();
             }
             match status {
                 Ok(Some(Status {
