@@ -118,7 +118,7 @@ impl Etcd {
     /// # Errors
     /// When the program cannot be started.
     pub fn start_with(&self, options: &[&str]) -> Result<()> {
-        let (cwd, log) = (self.dir.as_path(), self.dir.join("etcd.log"));
+        let (cwd, log) = (self.dir.as_path(), self.log());
         let (mut args, user) = (self.args.clone(), self.user.as_ref());
         if self.joins.load(Ordering::Relaxed) {
             // If a flag is there twice, the last one counts.
@@ -145,9 +145,21 @@ impl Etcd {
     /// # Errors
     /// When the kernel refuses.
     pub fn signal(&self, signal: Signal) -> Result<()> {
-        self.process()
-            .as_mut()
-            .map_or(Ok(()), |process| process.signal(signal))
+        let mut process = self.process();
+        let Some(process) = process.as_mut() else {
+            return Ok(());
+        };
+        process.signal(signal)?;
+        // A repair that follows at once would take the dying process for a running server, and start none.
+        if signal == Signal::SIGKILL {
+            process.wait(STOP_LIMIT);
+        }
+        Ok(())
+    }
+
+    /// The file with its output.
+    pub fn log(&self) -> PathBuf {
+        self.dir.join("etcd.log")
     }
 
     /// Whether its process runs.

@@ -346,6 +346,9 @@ impl Chaos {
             for member in self.cluster.members() {
                 std::fs::copy(member.log(), into.join(format!("{}.log", member.name)))?;
             }
+            for etcd in self.cluster.etcds() {
+                std::fs::copy(etcd.log(), into.join(format!("{}.log", etcd.name)))?;
+            }
             Ok(())
         });
         if let Err(error) = copied {
