@@ -26,7 +26,7 @@ pub fn archive_gate(cluster: &Cluster) -> PathBuf {
 }
 
 /// The archive's and the name server's faults last while this file exists.
-fn switch(cluster: &Cluster) -> PathBuf {
+pub fn switch(cluster: &Cluster) -> PathBuf {
     cluster.dir().join("outage")
 }
 

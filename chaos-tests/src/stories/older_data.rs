@@ -22,11 +22,16 @@ pub async fn revert(stage: &Stage, index: usize, age: Duration) -> Result<()> {
     stage.boot(index)
 }
 
-/// Replaces the standby's data by a base backup without WAL.
+/// Replaces the standby's data by a base backup, which has no WAL if the archive works.
 pub fn restore(stage: &Stage, cast: Cast) -> Result<()> {
     let data = remove_data(stage, cast.standby)?;
+    // A backup without WAL ends only when the archive has that WAL.
+    let wal = match super::lasting::switch(&stage.cluster).exists() {
+        true => "-Xfetch",
+        false => "-Xnone",
+    };
     // If the backup fails, the directory stays empty, and the agent clones it.
-    base_backup(stage, cast, &["-Xnone", "-R"], &data)?;
+    base_backup(stage, cast, &[wal, "-R"], &data)?;
     stage.boot(cast.standby)
 }
 
