@@ -8,6 +8,7 @@ use crate::postgres::pgdata::{self, controldata};
 use crate::postgres::shared::{JobCx, JobError};
 use proto::archive::Ledger;
 use proto::core::judge::remedy::auto_reinit::DELAYED;
+use proto::wal::{Lsn, Timeline};
 
 /// Fails if something may exist on this member alone. `found` is its diverged WAL.
 pub(super) async fn check(job: &JobCx, found: &Found) -> Result<(), JobError> {
@@ -39,6 +40,14 @@ pub(super) async fn is_saved(job: &JobCx, found: &Found) -> Result<(), String> {
             _ => Some((tail.timeline, tail.fork)),
         },
     };
+    copy_unarchived(job, fork).await
+}
+
+/// Copies aside the WAL before `fork` that the archive lacks, from where the agent archives it later.
+pub(super) async fn copy_unarchived(
+    job: &JobCx,
+    fork: Option<(Timeline, Lsn)>,
+) -> Result<(), String> {
     // The recovery before a rewind marks segments as ready even then.
     if archive::setting(job, "archive_mode").await.as_deref() == Some("off") {
         return Ok(());

@@ -15,6 +15,7 @@ use super::start::remove_signal_files;
 use super::stop::{self, Stop};
 use super::target_dir;
 use super::wipe::{self, By, Change, Permit};
+use crate::clock;
 use crate::postgres::connect;
 use crate::postgres::connect::remote_sql::RemoteSql;
 use crate::postgres::context::chain;
@@ -54,7 +55,7 @@ pub(crate) async fn run(job: &JobCx, source: &Upstream) -> Result<JobEnd, JobErr
     }
     let same_number = renumber::needed(job, source).await?;
     // Such segments would be archived under the names of the source's segments.
-    if same_number.is_none() {
+    if same_number.is_none() && !archives_later(job, &found).await {
         archive::flush(job).await?;
     }
     archive::note_before_rewind(job).await;
@@ -89,6 +90,17 @@ pub(crate) async fn run(job: &JobCx, source: &Upstream) -> Result<JobEnd, JobErr
         give_up(job).await?;
     }
     result.map(|()| JobEnd::Done)
+}
+
+/// Whether the archive has just stalled, and the WAL that it lacks is copied aside instead. Strict commits may be
+/// waiting for this member. The worst case: the diverged segments are only among the saved WAL, not in the archive.
+async fn archives_later(job: &JobCx, found: &lost::Found) -> bool {
+    let lost::Found::Diverged(tail) = found else {
+        return false;
+    };
+    let has_stalled = job.ctx().archive_wait.state.borrow().is_quiet(clock::now());
+    let fork = Some((tail.timeline, tail.fork));
+    has_stalled && only_here::copy_unarchived(job, fork).await.is_ok()
 }
 
 /// Marks a directory that the agent itself has left half rewound, as in its shutdown, as its own unfinished work. It

@@ -2,7 +2,7 @@
 
 use crate::networked::{Fixture, scene};
 use anyhow::{Result, ensure};
-use chaos_tests::steps::SETTLE_LIMIT;
+use chaos_tests::steps::{self, REST, SETTLE_LIMIT};
 use chaos_tests::{Fault, Member, wait};
 use serde_json::{Value, json};
 use std::path::PathBuf;
@@ -22,7 +22,8 @@ const RESTORE: &str =
     "a=$HOME/../node1/archive f=%f; test ! -e $a.fault || . $a.fault; cp $a/%f %p";
 
 fn with_archive(synchronous: Value) -> Value {
-    let store = "a=$HOME/../node1/archive; mkdir -p $a && test ! -e $a/%f && cp %p ../copy && mv ../copy $a/%f";
+    let store = "a=$HOME/../node1/archive; while test -e $a.closed; do sleep 1; done; \
+                 mkdir -p $a && test ! -e $a/%f && cp %p ../copy && mv ../copy $a/%f";
     json!({
         "synchronous_mode": synchronous,
         "postgresql": {
@@ -188,6 +189,39 @@ fn skips_a_hidden_timeline(is_in_base_file: bool) {
         })
         .await?;
         scene.member(0)?.start()?;
+        scene.finish().await
+    });
+}
+
+#[test]
+fn a_rewind_leaves_its_last_wal_for_later_while_the_archive_hangs() {
+    scene(3, with_archive(json!(false)), async |scene| {
+        let (old, archive) = (scene.member(0)?, archive(&scene)?);
+        archive_segment(old).await?;
+        std::fs::write(archive.with_extension("closed"), "")?;
+        set(&scene, HANGS)?;
+        old.sql("CREATE TABLE owed (n int)").await?;
+        let owed = old.sql("SELECT pg_walfile_name(pg_switch_wal())").await?;
+        old.sql("CREATE TABLE later (n int)").await?;
+        for standby in [1, 2] {
+            let has_table = "SELECT count(*) FROM pg_class WHERE relname = 'later'";
+            scene.member(standby)?.sql_until(has_table, "1").await?;
+        }
+        steps::diverge(&scene.cluster, 0).await?;
+        old.lose()?;
+        scene.writes_on(&[1, 2]).await?;
+        old.start()?;
+        scene.cluster.steady(REST, 2 * SETTLE_LIMIT).await?;
+        let log = old.log_since(0);
+        ensure!(log.contains("pg_rewind done"), "node1 was not rewound");
+        ensure!(!log.contains("archiving the last WAL"), "it has waited");
+        set(&scene, "")?;
+        std::fs::remove_file(archive.with_extension("closed"))?;
+        wait::until(&owed, SETTLE_LIMIT, || async {
+            let is_there = archive.join(&owed).exists();
+            is_there.then_some(()).ok_or("not archived".to_owned())
+        })
+        .await?;
         scene.finish().await
     });
 }
