@@ -5,6 +5,9 @@ use super::faults::{Hold, Row};
 use super::inject::{DiskFault, Trouble};
 use std::time::Duration;
 
+/// How long the last fault of a group lasts at least. A repair does not restart a killed process that is still exiting.
+const EXIT_TIME: Duration = Duration::from_secs(2);
+
 /// The longest random fault.
 const HOLD_MAX_MS: u64 = 20_000;
 /// The longest pause between two faults that are combined.
@@ -82,7 +85,7 @@ impl Plan {
         Some(Episode {
             rows,
             hold,
-            at_least: Duration::ZERO,
+            at_least: EXIT_TIME,
             random: true,
         })
     }
