@@ -142,6 +142,9 @@ pub fn review(question: &Question<'_>, known: &mut NameUse) -> Review {
     review
 }
 
+/// Members are asked once a second, so a report of this age is current whatever `garden.patience` is.
+const REPORT_AGE_MIN: Duration = Duration::from_secs(3);
+
 /// Whether the member has just reported that it streams from us, with all WAL that the only sender has confirmed. Its
 /// address stays unfamiliar until new WAL is written, which may never happen while all clients wait for this standby.
 fn only_the_member_is_left(
@@ -153,7 +156,7 @@ fn only_the_member_is_left(
     let patience = question.config.native.patience.duration();
     matches!(senders, [only] if !foreign.pids.contains(&only.pid))
         && check.agreed
-        && question.now.since(check.claimed_at) < patience
+        && question.now.since(check.claimed_at) < patience.max(REPORT_AGE_MIN)
         && !question.cascades()
 }
 
