@@ -10,6 +10,21 @@ use std::time::Duration;
 /// A working archiver is done with a segment within this time, so younger ones of the current timeline are not copied.
 const PATIENCE: Duration = Duration::from_secs(10);
 
+/// How long the partial segment of a promotion may hold up the archiver.
+const PARTIAL_LIMIT: Duration = Duration::from_secs(30);
+
+/// Two members that are promoted from one segment both archive it as `.partial`. Most commands refuse the second file,
+/// and the archiver never gets past it. No recovery reads such a file, so the worst case is an archive without it.
+fn skip_stuck_partials(files: &Unarchived) -> io::Result<()> {
+    for name in files.stuck_partials(PARTIAL_LIMIT)? {
+        tracing::warn!(
+            "{name} is not archived, and holds up later WAL: skipping it, because no recovery needs it"
+        );
+        files.mark_done(&name);
+    }
+    Ok(())
+}
+
 /// Keeps copies of the oldest owed files, of `limit` bytes at most. Returns the owed files of ended timelines that
 /// this member has, in `pg_wal` or as a copy. Does blocking I/O.
 pub(super) fn adjust(
@@ -27,6 +42,9 @@ pub(super) fn adjust(
         .filter(|file| file.timeline < current && ledger.is_settled(**file))
     {
         files.mark_done(&ledger.name(*file));
+    }
+    if server.is_primary {
+        skip_stuck_partials(files)?;
     }
     // A primary recycles nothing that waits for its archiver.
     ready.retain(|_| server.is_primary);
@@ -61,7 +79,8 @@ pub(super) fn adjust(
         .collect())
 }
 
-/// Removes obsolete copies, and the newest ones beyond `limit` bytes or on a crowded disk. Returns the others.
+/// Removes obsolete copies, and the newest ones beyond `limit` bytes or on a crowded disk, unless they are pinned.
+/// Returns the others.
 pub(super) fn evict(
     files: &Unarchived,
     ledger: &Ledger,
@@ -73,9 +92,11 @@ pub(super) fn evict(
     for file in obsolete {
         files.remove(&ledger.name(file))?;
     }
+    let mut spare = &copied - &files.pinned()?;
     while (copied.len() as u64 * ledger.segment_bytes() > limit || !files.has_room(0))
-        && let Some(file) = copied.pop_last()
+        && let Some(file) = spare.pop_last()
     {
+        copied.remove(&file);
         files.remove(&ledger.name(file))?;
     }
     Ok(copied)
@@ -92,4 +113,35 @@ pub(super) fn retire(files: &Unarchived, is_off: bool) -> io::Result<()> {
         files.copies.display()
     );
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proto::ids::SystemId;
+    use std::fs;
+
+    #[test]
+    fn a_copy_whose_original_is_given_up_outlasts_a_lack_of_space() {
+        let root = tempfile::tempdir().expect("a temporary directory");
+        let (wal, name) = (root.path().join("data/pg_wal"), |n: u32| {
+            format!("00000001{n:016X}")
+        });
+        fs::create_dir_all(wal.join("archive_status")).expect("created");
+        for file in [
+            name(1),
+            name(2),
+            format!("archive_status/{}.ready", name(2)),
+        ] {
+            fs::write(wal.join(file), "").expect("written");
+        }
+        let files = Unarchived::of(&root.path().join("data"));
+        let ledger = Ledger::new(SystemId(7), 1 << 20);
+        let are_owed = files.copy_all(ledger.clone(), None, u64::MAX);
+        assert!(!are_owed.expect("copied"), "no primary has reported");
+        files.copy(&name(1)).expect("copied");
+        let kept = evict(&files, &ledger, 0, |_| false).expect("evicted");
+        let kept: Vec<_> = kept.into_iter().map(|file| ledger.name(file)).collect();
+        assert_eq!(kept, [name(2)]);
+    }
 }

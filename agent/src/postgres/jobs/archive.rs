@@ -13,6 +13,7 @@ use garden_client::disk;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// The timeout for one file. PostgreSQL has none, but a rewind must not wait forever.
@@ -49,7 +50,9 @@ fn waiting(dir: &Path) -> Vec<String> {
             .to_str()?
             .strip_suffix(".ready")?
             .to_owned();
-        dir.join("pg_wal").join(&name).is_file().then_some(name)
+        // The archive may refuse the partial segment of a promotion for ever, and no recovery reads it.
+        let is_needed = !name.ends_with(".partial");
+        (is_needed && dir.join("pg_wal").join(&name).is_file()).then_some(name)
     });
     let mut names: Vec<String> = names.collect();
     names.sort_unstable();
@@ -84,6 +87,25 @@ pub(crate) async fn flush(job: &JobCx) -> Result<(), JobError> {
         }
     }
     Ok(())
+}
+
+/// Whether files wait for [`flush`], and the archive does not respond within `garden.patience`. This asks
+/// `restore_command`, because an `archive_command` that is killed can leave a truncated file.
+pub(crate) async fn would_stall(job: &JobCx) -> bool {
+    let (dir, listed) = (job.ctx().data_dir(), job.ctx().data_dir());
+    let names = job.blocking(move || Ok(waiting(&listed))).await;
+    let (Some(name), Some(restore)) = (
+        names.ok().and_then(|names| names.into_iter().next()),
+        restore_command(job.ctx()),
+    ) else {
+        return false;
+    };
+    let (limit, began) = (
+        job.ctx().cluster().native.patience.duration(),
+        Instant::now(),
+    );
+    let response = has(&dir, &restore, &name, limit, &job.cancel).await;
+    response.is_ok() && began.elapsed() >= limit
 }
 
 /// Archives the segment with the shutdown checkpoint, which PostgreSQL leaves unarchived. A standby

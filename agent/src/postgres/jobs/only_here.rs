@@ -40,17 +40,17 @@ pub(super) async fn is_saved(job: &JobCx, found: &Found) -> Result<(), String> {
             _ => Some((tail.timeline, tail.fork)),
         },
     };
-    copy_unarchived(job, fork).await
+    copy_unarchived(job, fork).await.map(drop)
 }
 
-/// Copies aside the WAL before `fork` that the archive lacks, from where the agent archives it later.
+/// Copies aside the WAL before `fork` that the archive lacks, and returns whether the agents will archive it later.
 pub(super) async fn copy_unarchived(
     job: &JobCx,
     fork: Option<(Timeline, Lsn)>,
-) -> Result<(), String> {
+) -> Result<bool, String> {
     // The recovery before a rewind marks segments as ready even then.
     if archive::setting(job, "archive_mode").await.as_deref() == Some("off") {
-        return Ok(());
+        return Ok(false);
     }
     let control = controldata::read_all(job.ctx()).await;
     let control = control.map_err(|err| chain(&err))?;

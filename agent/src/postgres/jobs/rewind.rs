@@ -15,7 +15,6 @@ use super::start::remove_signal_files;
 use super::stop::{self, Stop};
 use super::target_dir;
 use super::wipe::{self, By, Change, Permit};
-use crate::clock;
 use crate::postgres::connect;
 use crate::postgres::connect::remote_sql::RemoteSql;
 use crate::postgres::context::chain;
@@ -92,15 +91,17 @@ pub(crate) async fn run(job: &JobCx, source: &Upstream) -> Result<JobEnd, JobErr
     result.map(|()| JobEnd::Done)
 }
 
-/// Whether the archive has just stalled, and the WAL that it lacks is copied aside instead. Strict commits may be
+/// Whether the archive stalls, and the WAL that it lacks is copied aside instead. Strict commits may be
 /// waiting for this member. The worst case: the diverged segments are only among the saved WAL, not in the archive.
 async fn archives_later(job: &JobCx, found: &lost::Found) -> bool {
     let lost::Found::Diverged(tail) = found else {
         return false;
     };
-    let has_stalled = job.ctx().archive_wait.state.borrow().is_quiet(clock::now());
     let fork = Some((tail.timeline, tail.fork));
-    has_stalled && only_here::copy_unarchived(job, fork).await.is_ok()
+    let is_saved = tail.complete && (tail.not_kept.is_none() || !tail.may_hold_commits());
+    is_saved
+        && archive::would_stall(job).await
+        && only_here::copy_unarchived(job, fork).await == Ok(true)
 }
 
 /// Marks a directory that the agent itself has left half rewound, as in its shutdown, as its own unfinished work. It

@@ -29,6 +29,9 @@ struct Stored {
     /// The timeline that this server has written, while its `.done` files mean "archived". On a standby, and after a
     /// rewind, they only mean "complete".
     wrote: Option<Timeline>,
+    /// Copies whose originals a rewind or a clone has removed. They may exist nowhere else.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pinned: BTreeSet<WalFile>,
 }
 
 /// The WAL files of a member.
@@ -118,10 +121,8 @@ impl Unarchived {
                 ledger.archiver_reached(history.timeline, position, &self.waiting(ledger)?);
             }
             ledger.follow(history);
-            *stored = Stored {
-                ledger: ledger.clone(),
-                wrote,
-            };
+            (stored.ledger, stored.wrote) = (ledger.clone(), wrote);
+            stored.pinned.retain(|file| !ledger.is_settled(*file));
             Ok(())
         })
     }
@@ -170,6 +171,20 @@ impl Unarchived {
         let _ = fs::rename(status("ready"), status("done"));
     }
 
+    /// The partial segments that have waited for the archiver for longer than `limit`.
+    pub fn stuck_partials(&self, limit: Duration) -> io::Result<Vec<String>> {
+        let mut stuck = Vec::new();
+        for entry in fs::read_dir(self.wal.join("archive_status"))? {
+            let mark = entry?.file_name().to_string_lossy().into_owned();
+            if mark.ends_with(".partial.ready")
+                && (limit..Duration::MAX).contains(&self.age(&format!("archive_status/{mark}")))
+            {
+                stuck.extend(mark.strip_suffix(".ready").map(str::to_owned));
+            }
+        }
+        Ok(stuck)
+    }
+
     /// The files in `pg_wal` that are complete if the server's position is past them. A recycled segment has a valid name
     /// too, but no status file. Nor has a switched segment whose primary died while it sent the padding.
     pub fn complete(&self, ledger: &Ledger) -> io::Result<BTreeSet<WalFile>> {
@@ -203,12 +218,13 @@ impl Unarchived {
 
     /// Copies aside each complete segment before `fork` that the archive is not known to have, as the data directory
     /// is about to be given up. Fails if the copies would exceed `limit` bytes. `ledger` is an empty one of this cluster.
+    /// Returns whether the agents know that they owe all of them: Patroni, for one, reports nothing on its timelines.
     pub fn copy_all(
         &self,
         mut ledger: Ledger,
         fork: Option<(Timeline, Lsn)>,
         limit: u64,
-    ) -> io::Result<()> {
+    ) -> io::Result<bool> {
         // A lost ledger would count every segment of a standby as archived.
         match fs::read(self.copies.join(LEDGER)) {
             Err(err) if err.kind() == io::ErrorKind::NotFound => {}
@@ -231,10 +247,18 @@ impl Unarchived {
             file.segment.is_some() && fork.is_none_or(before)
         };
         lacking.retain(|file| is_shared(file) && !ledger.is_settled(*file));
-        let copied = self.copied(&ledger);
-        let lacking = &(&lacking & &list(&self.wal, &ledger, "")?) - &copied;
+        let (copied, needed) = (
+            self.copied(&ledger),
+            &lacking & &list(&self.wal, &ledger, "")?,
+        );
+        let are_owed = needed.iter().all(|file| ledger.tracks(file.timeline));
+        self.update(|stored| {
+            stored.pinned.extend(&needed);
+            Ok(())
+        })?;
+        let lacking = &needed - &copied;
         if lacking.is_empty() {
-            return Ok(());
+            return Ok(are_owed);
         }
         if (copied.len() + lacking.len()) as u64 * size > limit {
             let why = "it is larger than garden.unarchived_wal_max_mb";
@@ -245,7 +269,18 @@ impl Unarchived {
             return Err(io::Error::other("the disk has too little free space"));
         }
         let mut names = lacking.into_iter().map(|file| ledger.name(file));
-        names.try_for_each(|name| self.copy(&name))
+        names.try_for_each(|name| self.copy(&name))?;
+        Ok(are_owed)
+    }
+
+    /// The copies that stay until they are archived, even if the disk is crowded.
+    pub fn pinned(&self) -> io::Result<BTreeSet<WalFile>> {
+        let mut pinned = BTreeSet::new();
+        self.update(|stored| {
+            pinned.clone_from(&stored.pinned);
+            Ok(())
+        })?;
+        Ok(pinned)
     }
 
     pub fn copy(&self, name: &str) -> io::Result<()> {

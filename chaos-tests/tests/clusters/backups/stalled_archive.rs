@@ -211,7 +211,7 @@ fn a_rewind_leaves_its_last_wal_for_later_while_the_archive_hangs() {
         old.lose()?;
         scene.writes_on(&[1, 2]).await?;
         old.start()?;
-        scene.cluster.steady(REST, 2 * SETTLE_LIMIT).await?;
+        scene.cluster.steady(REST, SETTLE_LIMIT).await?;
         let log = old.log_since(0);
         ensure!(log.contains("pg_rewind done"), "node1 was not rewound");
         ensure!(!log.contains("archiving the last WAL"), "it has waited");
@@ -222,6 +222,33 @@ fn a_rewind_leaves_its_last_wal_for_later_while_the_archive_hangs() {
             is_there.then_some(()).ok_or("not archived".to_owned())
         })
         .await?;
+        scene.finish().await
+    });
+}
+
+/// Another member was promoted from the same segment, and was lost before a standby followed it.
+#[test]
+fn a_partial_segment_that_the_archive_has_does_not_stop_the_archiver() {
+    scene(3, with_archive(json!(false)), async |scene| {
+        let (old, archive) = (scene.member(0)?, archive(&scene)?);
+        archive_segment(old).await?;
+        let segment = "SELECT pg_walfile_name(pg_current_wal_insert_lsn())";
+        let partial = format!("{}.partial", old.sql(segment).await?);
+        std::fs::write(archive.join(partial), "of another promotion")?;
+        old.lose()?;
+        scene.writes_on(&[1, 2]).await?;
+        let leader = scene.member(scene.cluster.settle(SETTLE_LIMIT).await?.leader)?;
+        let next = leader
+            .sql("SELECT pg_walfile_name(pg_switch_wal())")
+            .await?;
+        // The archiver repeats a failed file once a minute.
+        wait::until(&next, SETTLE_LIMIT, || async {
+            let is_there = archive.join(&next).exists();
+            is_there.then_some(()).ok_or("not archived".to_owned())
+        })
+        .await?;
+        ensure!(leader.log_since(0).contains("no recovery needs it"));
+        old.start()?;
         scene.finish().await
     });
 }
