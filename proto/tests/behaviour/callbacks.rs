@@ -73,3 +73,49 @@ fn reinitializing_calls_on_stop_once() {
         []
     );
 }
+
+fn ended(job: Job, end: JobEnd) -> Option<Finished> {
+    let (id, at) = (JobId(1), NOW);
+    Some(Finished { id, job, at, end })
+}
+
+/// A script that configures a pooler asks `/cluster` for the leader.
+#[test]
+fn on_start_follows_the_keys_of_a_new_cluster() {
+    let mut made = scene("node1", json!({}), json!({}));
+    made.keys = vec![("initialize".into(), String::new())];
+    made.o.finished = ended(Job::Bootstrap, JobEnd::Done);
+    let (decision, memory) = made.decide();
+    assert_eq!(called(&decision), []);
+    let published = scene("node1", json!({}), json!({})).with(|scene| scene.m = memory);
+    let (decision, memory) = published.decide();
+    assert_eq!(called(&decision), [("on_start", "primary")]);
+    let again = published.with(|scene| scene.m = memory);
+    assert_eq!(called(&again.decide().0), [], "once");
+}
+
+#[test]
+fn a_primary_that_a_new_agent_finds_is_announced_only_as_the_leader() {
+    let found = scene("node1", paused(), json!({})).with(|scene| scene.m.server.defer_callback());
+    assert_eq!(called(&found.decide().0), [("on_start", "primary")]);
+    for leader in [None, Some("node2")] {
+        let other = found.clone().key("leader", leader);
+        assert_eq!(called(&other.decide().0), [], "{leader:?}");
+    }
+}
+
+#[test]
+fn a_clone_calls_on_start_when_it_accepts_connections() {
+    let mut clone = scene("node2", json!({}), json!({}));
+    let job = Job::Clone {
+        source: Some(follows("node1")),
+        follow: follows("node1"),
+        basebackup_only: false,
+    };
+    clone.o.finished = ended(job, JobEnd::StillStarting);
+    let sample = std::mem::replace(&mut clone.o.postgres.sql, Sql::Rejecting);
+    let (decision, memory) = clone.decide();
+    assert_eq!(called(&decision), []);
+    (clone.m, clone.o.postgres.sql) = (memory, sample);
+    assert_eq!(called(&clone.decide().0), [("on_start", "replica")]);
+}

@@ -171,13 +171,16 @@ fn published(cx: &mut Context, goal: LeaseGoal) -> Standing {
     }
 }
 
-/// Runs `on_start` for a server that was already running when the agent started, or whose start has outlasted its job.
+/// Runs `on_start` for a server that was already running when the agent started, that a bootstrap has created, or whose
+/// start has outlasted its job. A primary is announced only once etcd names it, because scripts look the leader up.
 fn greet(cx: &mut Context) {
-    let role = cx
-        .memory
-        .role
-        .known()
-        .filter(|role| *role != PgRole::Uninitialized);
+    let is_named =
+        !cx.memory.bootstrap.is_made() && !matches!(cx.lock, Lock::Free | Lock::Other(_));
+    let role = cx.memory.role.known().filter(|role| match role {
+        PgRole::Uninitialized => false,
+        PgRole::Primary => is_named,
+        _ => true,
+    });
     let ours =
         cx.memory.server.callback_called() || cx.seen.job.is_some() || cx.open_sample().is_none();
     if let Some(role) = role.filter(|_| !ours) {

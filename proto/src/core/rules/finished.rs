@@ -58,7 +58,8 @@ fn bootstrap(cx: &mut Context, finished: &Finished) {
             cx.memory.bootstrap.created();
             cx.memory.server.note_running();
             cx.memory.role.become_primary();
-            cx.callback("on_start", PgRole::Primary);
+            // The cluster has no keys yet.
+            cx.memory.server.defer_callback();
         }
         JobEnd::Failed(failure) => {
             cx.memory
@@ -144,7 +145,10 @@ fn copied(cx: &mut Context, finished: &Finished) {
             cx.memory.is_up(PgRole::Replica);
             cx.memory.rejoin.cloned();
             cx.memory.own_wal.forget_fork();
-            cx.callback("on_start", PgRole::Replica);
+            match finished.end {
+                JobEnd::Done => cx.callback("on_start", PgRole::Replica),
+                _ => cx.memory.server.defer_callback(),
+            }
         }
         JobEnd::Cancelled if cx.seen.postgres.awaits_approval => {}
         _ => {
