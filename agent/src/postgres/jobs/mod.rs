@@ -36,5 +36,6 @@ pub(crate) mod stop;
 pub(crate) mod target_dir;
 pub(crate) mod target_timeline;
 mod trial_backup;
+mod unlogged;
 pub mod wipe;
 pub(crate) mod would_start;

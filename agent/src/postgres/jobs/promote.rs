@@ -85,6 +85,7 @@ pub(crate) async fn run(job: &JobCx, above: Timeline) -> Result<JobEnd, JobError
     let end = wait_out_of_recovery(job, client, true).await?;
     job.ctx().clashes.with(|found| found.harmful = false);
     gaps::fill(&job.shared);
+    super::unlogged::report(job.ctx());
     Ok(end)
 }
 

@@ -16,7 +16,7 @@ use crate::postgres::shared::{JobCx, JobError, POLL, ProcessSet};
 use garden_client::disk;
 use garden_client::postgres::ConnectError;
 use garden_config::env;
-use proto::core::seen::{DataDir, Failure, JobEnd, Phase, Upstream};
+use proto::core::seen::{ControlState, DataDir, Failure, JobEnd, Phase, Upstream};
 use std::ffi::OsString;
 use std::time::{Duration, SystemTime};
 use tokio::time::Instant;
@@ -36,7 +36,13 @@ pub(crate) async fn primary(job: &JobCx, timeout: Duration) -> Result<JobEnd, Jo
         timeline: None,
         ..job.shared.conf_state(false, &Upstream::None)
     };
-    launch(job, &state, timeout).await
+    let control = pgdata::controldata::read_all(job.ctx()).await;
+    let recovers = control.is_ok_and(|control| control.data.state != ControlState::ShutDown);
+    let end = launch(job, &state, timeout).await?;
+    if recovers {
+        super::unlogged::report(job.ctx());
+    }
+    Ok(end)
 }
 
 /// Starts PostgreSQL as a standby of `follow` ([`proto::core::seen::Job::StartStandby`]).
@@ -234,7 +240,8 @@ async fn wait_accepting(
     let mut processes = job.shared.processes.subscribe();
     loop {
         if !matches!(*processes.borrow_and_update(), ProcessSet::Alive(alive) if alive == pid) {
-            let why = start_errors::of_start(job.ctx(), command, started).await;
+            let target = *job.shared.course.borrow();
+            let why = start_errors::of_start(job.ctx(), command, target, started).await;
             return Err(why
                 .after(format!("postmaster {pid} exited during startup"))
                 .into());

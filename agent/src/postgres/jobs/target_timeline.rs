@@ -7,20 +7,27 @@
 //!
 //! A standby with a numeric target does not follow the next promotion, and the setting needs a
 //! restart. The HA rules request that restart when the leader has a newer timeline
-//! (`core/rules/follow/mod.rs`).
+//! (`core/rules/follow/mod.rs`). In a standby cluster, the remote primary takes the leader's place.
 
 use super::archive;
+use crate::postgres::connect::lineage;
 use crate::postgres::observe::waits;
 use crate::postgres::pgdata::controldata;
 use crate::postgres::pgdata::history;
 use crate::postgres::shared::{JobCx, JobError};
+use proto::core::seen::Upstream;
 use proto::wal::Timeline;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The `recovery_target_timeline` for this start; `None` means `latest`.
 pub(crate) async fn for_start(job: &JobCx) -> Result<Option<Timeline>, JobError> {
-    let Some(led) = *job.shared.led.borrow() else {
+    let led = *job.shared.led.borrow();
+    let led = match led {
+        None => of_remote_primary(job).await?,
+        known => known,
+    };
+    let Some(led) = led else {
         return Ok(None);
     };
     let stray = led.next();
@@ -48,6 +55,27 @@ pub(crate) async fn for_start(job: &JobCx) -> Result<Option<Timeline>, JobError>
         }
     }
     Ok(None)
+}
+
+/// The timeline of a standby cluster's source, which is asked only if `latest` would leave our timeline. `None` if the
+/// source is only an archive, or does not respond.
+async fn of_remote_primary(job: &JobCx) -> Result<Option<Timeline>, JobError> {
+    let Some(remote) = job.ctx().cluster().standby_cluster.clone() else {
+        return Ok(None);
+    };
+    let source = Upstream::Remote {
+        host: remote.host,
+        port: remote.port,
+        slot: None,
+    };
+    let own = controldata::read(job.ctx()).await?.last_timeline();
+    if !source.streams() || !is_known(job, own.next()).await? {
+        return Ok(None);
+    }
+    let asked = lineage::ask(job.ctx(), "remote".into(), &source);
+    let answer = job.cancel.run_until_cancelled(asked).await;
+    job.check()?;
+    Ok(answer.and_then(|answer| Some(answer.ok()?.history.timeline)))
 }
 
 /// Whether PostgreSQL would find the history file of this timeline.

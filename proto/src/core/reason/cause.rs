@@ -44,7 +44,7 @@ causes! {
     NoDatabase = "no-database", "The database does not exist (SQLSTATE 3D000).",
         "Set postgresql.database to a database that exists, then run `gardenctl reload {scope}`";
     TooManyConnections = "too-many-connections", "The server has no connection left (SQLSTATE 53300).",
-        "Raise max_connections and max_wal_senders of the member that refuses the connection";
+        "Close sessions, or raise max_connections and max_wal_senders with `gardenctl edit-config {scope}`";
     Certificate = "certificate", "A TLS handshake has failed.",
         "Renew the certificate, issue it for the host name that clients use, or correct the file with the trusted CAs";
     SourceUnreachable = "source-unreachable", "The server from which a standby streams does not respond.",
@@ -89,6 +89,11 @@ causes! {
         "Make the WAL archive reachable. This member has no other source for that file";
     RestoreFailed = "restore-failed", "The `restore_command` fails in a way that ends recovery.",
         "Correct restore_command, or the archive. PostgreSQL is then restarted automatically";
+    ForeignTimeline = "foreign-timeline", "A member of a standby cluster cannot reach the latest timeline in its archive.",
+        "Make standby_cluster.host reachable, so that this member follows the timeline of its source. Or, if a copy has \
+         archived that timeline, remove its history file from the archive and from pg_wal";
+    SessionsFail = "sessions-fail", "PostgreSQL runs, but its new sessions fail, for example because a library is gone.",
+        "Correct that error, for example by installing the package that has a missing file. No restart is needed";
     NoFailoverTag = "nofailover", "There is no leader, and the tags of this member forbid its promotion.",
         "Start another member. Or remove the tag from the configuration file of this member, and run `gardenctl reload {scope} {member}`";
     WatchdogUnusable = "watchdog-unusable", "There is no leader, and the required watchdog does not work.",

@@ -171,12 +171,16 @@ pub fn timeline_in_archive(patient: &Patient<'_>, notes: &mut Notes) {
     let mut reports = patient.reports().members.into_iter();
     let bound = reports.find_map(|(member, report)| Some((member, report.target_timeline?)));
     if let Some((member, timeline)) = bound {
+        let place = match patient.cluster.config.standby_cluster {
+            Some(_) => " in the source cluster",
+            None => "",
+        };
         notes.warn(
             CHECK,
             format!(
                 "{member} follows timeline {timeline} instead of the latest, because the archive has a newer timeline that no leader created: \
                  a server was promoted manually. A restore to the latest timeline follows that server, until \
-                 `gardenctl switchover` begins a new timeline"
+                 `gardenctl switchover`{place} begins a new timeline"
             ),
         );
     }

@@ -1,8 +1,9 @@
 //! Finds out why PostgreSQL exited during startup. The agent can read a log file, but not the
 //! standard error of the guardian (the postmaster's parent), which receives all messages before the
-//! logging collector starts. `dry_run` reproduces those messages.
+//! logging collector starts. `dry_run` and `timeline` reproduce those messages.
 
 mod dry_run;
+mod timeline;
 
 use super::target_dir;
 use crate::postgres::context::PgContext;
@@ -11,6 +12,7 @@ use garden_client::disk;
 use garden_client::postgres::causes;
 use garden_config::value::shell_words;
 use proto::core::reason::{Cause, Diagnosis};
+use proto::wal::Timeline;
 use std::ffi::OsString;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::Path;
@@ -19,10 +21,11 @@ use std::time::SystemTime;
 /// How many bytes are read from the end of the log.
 const TAIL: u64 = 16 << 10;
 
-/// Why the server that `command` started at `began` has exited.
+/// Why the server that `command` started at `began` has exited. `target` is its numeric `recovery_target_timeline`.
 pub(crate) async fn of_start(
     ctx: &PgContext,
     command: &[OsString],
+    target: Option<Timeline>,
     began: SystemTime,
 ) -> Diagnosis {
     let dir = ctx.data_dir();
@@ -37,6 +40,16 @@ pub(crate) async fn of_start(
             found => found,
         },
         found => found.flatten(),
+    };
+    let found = match found {
+        None => timeline::unreachable(ctx, target).await,
+        Some(logged) if logged.text.starts_with("requested timeline") => {
+            let cause = timeline::unreachable(ctx, target)
+                .await
+                .and_then(|own| own.cause);
+            Some(Diagnosis { cause, ..logged })
+        }
+        found => found,
     };
     found.unwrap_or_else(|| Diagnosis {
         cause: None,

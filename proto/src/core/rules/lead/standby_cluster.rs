@@ -53,6 +53,12 @@ pub fn decide(cx: &mut Context, sample: &SqlSample) -> Reason {
     if let Some(reason) = rejoin::on_the_right_branch(cx, &me) {
         return reason;
     }
+    if rejoin::remote_has_moved_on(cx, &me, sample) && !cx.too_early() {
+        upstream::restart(cx, Source::Outside, cx.start_limit(), None);
+        return Reason::RestartForTimeline {
+            leader: "the remote primary".into(),
+        };
+    }
     if sample.replay_paused {
         // PostgreSQL pauses WAL replay when the remote primary has raised a setting such as
         // `max_connections`. Resuming stops the server, and its next start takes the new value from

@@ -120,8 +120,7 @@ pub fn leader_until(cx: &Context) -> Option<MonoTime> {
 }
 
 /// The newest timeline known to belong to a leader. A manual promotion may have created a higher
-/// number. `None` in a standby cluster, whose archive holds the remote primary's timelines, which
-/// its members do not know.
+/// number. `None` in a standby cluster, whose members ask the remote primary when they start.
 pub fn leaders_timeline(cx: &Context) -> Option<Timeline> {
     if cx.settings.cluster.standby_cluster.is_some() {
         return None;
