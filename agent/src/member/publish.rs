@@ -45,7 +45,10 @@ impl Member {
             self.context.failure.diagnosis(),
             self.context.reloads.failure(),
         );
-        let mut sentence = explained(reason, waiting, job, reload);
+        let refused = self.context.vitals.refusal();
+        let mut sentence = refused
+            .and_then(|why| without_sessions(reason, why))
+            .unwrap_or_else(|| explained(reason, waiting, job, reload));
         if matches!(reason, Reason::NotBest { .. } | Reason::CheckLineage { .. })
             && let Some(host) = self.postgres.unresolved_host()
         {
@@ -113,6 +116,20 @@ fn with_outlook(message: Diagnosis, outlook: Option<Result<String, String>>) -> 
             text: format!("{text}; no automatic reinit: {missing}"),
             cause: message.cause,
         },
+    }
+}
+
+/// The message of a rule that would hide that new sessions fail. The rules take a server without a session as starting.
+fn without_sessions(reason: &Reason, why: Diagnosis) -> Option<Diagnosis> {
+    let fact = "but new sessions of the agent fail";
+    match reason {
+        Reason::Starting => Some(why.after(format!("PostgreSQL runs, {fact}"))),
+        Reason::Leading { .. }
+        | Reason::Following { .. }
+        | Reason::StandbyLeading { .. }
+        | Reason::PausedLeading { .. }
+        | Reason::PausedFollowing { .. } => Some(why.after(format!("{reason}, {fact}"))),
+        _ => None,
     }
 }
 

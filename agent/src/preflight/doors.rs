@@ -1,7 +1,7 @@
 //! Who could control this member without proving who they are. Nothing here is corrected automatically, because that
 //! could lock clients out.
 
-use super::profile::session;
+use super::query::{Failed, session};
 use crate::postgres::PgContext;
 use garden_client::disk;
 use garden_config::{AgentConfig, placeholders};
@@ -30,16 +30,12 @@ pub(super) fn of_configuration(config: &AgentConfig) -> Vec<Problem> {
     passwords.into_iter().chain(rest).collect()
 }
 
-/// The `trust` rules that no configuration names, such as those of `initdb`. `None` if they cannot be read.
-pub(super) async fn unnamed_trust(ctx: &PgContext) -> Option<Vec<Problem>> {
+/// The `trust` rules that no configuration names, such as those of `initdb`.
+pub(super) async fn unnamed_trust(ctx: &PgContext) -> Result<Vec<Problem>, Failed> {
     let (client, config) = (session(ctx, None).await?, ctx.config());
     let mut rules: Vec<(String, i32, String)> = Vec::new();
-    for row in client.query(TRUST, &[]).await.ok()? {
-        rules.push((
-            row.try_get(0).ok()?,
-            row.try_get(1).ok()?,
-            row.try_get(2).ok()?,
-        ));
+    for row in client.query(TRUST, &[]).await? {
+        rules.push((row.try_get(0)?, row.try_get(1)?, row.try_get(2)?));
     }
     let find = move || {
         let mut places = Vec::new();
@@ -53,7 +49,10 @@ pub(super) async fn unnamed_trust(ctx: &PgContext) -> Option<Vec<Problem>> {
         }
         Some(places)
     };
-    let places = disk::on_disk(find).await??;
+    let places = disk::on_disk(find)
+        .await
+        .flatten()
+        .ok_or_else(Failed::silent)?;
     let problem = |same_file: &[(String, i32)]| {
         let (file, _) = same_file.first()?;
         let lines = Vec::from_iter(same_file.iter().map(|(_, number)| number.to_string()));
@@ -66,7 +65,7 @@ pub(super) async fn unnamed_trust(ctx: &PgContext) -> Option<Vec<Problem>> {
         Some(Problem::new(Topic::Trust, text))
     };
     let files = places.chunk_by(|one, next| one.0 == next.0);
-    Some(files.filter_map(problem).collect())
+    Ok(files.filter_map(problem).collect())
 }
 
 /// Whether the owner has asked for this line: in a list of rules, or with an option of `initdb`.

@@ -1,13 +1,13 @@
 //! Settings in force that defeat the configuration or a guarantee, even if all members agree on them.
 
-use super::profile::{session, texts};
+use super::query::{Failed, session, texts};
 use crate::postgres::PgContext;
 use crate::postgres::connect::user_of;
 use garden_report::rest::preflight::{Problem, Topic};
 
 /// Each query returns one sentence for each problem.
 const ALWAYS: [&str; 3] = [
-    "SELECT 'fsync is off, so a power cut can corrupt the data and lose acknowledged commits. Switch it on' \
+    "SELECT 'fsync is off, so a power cut can corrupt the data and lose acknowledged commits. Switch it on with `gardenctl edit-config`, or where the member overrides it' \
      WHERE NOT current_setting('fsync')::bool",
     "SELECT format('ALTER SYSTEM overrides %s of the agent''s configuration. Run ALTER SYSTEM RESET %1$s and SELECT pg_reload_conf() there', a.name) \
      FROM pg_file_settings a JOIN pg_file_settings b ON lower(a.name) = lower(b.name) AND a.setting <> b.setting \
@@ -30,8 +30,7 @@ const EXPIRING: &str = "SELECT format('the password of %s is valid only until %s
 const PROMOTABLE: &str = "SELECT 'recovery_min_apply_delay is set, so this standby is slow to take over. Give it the tags nofailover and nosync' \
     WHERE current_setting('recovery_min_apply_delay') <> '0'";
 
-/// `None` if the server does not respond.
-pub(super) async fn problems(ctx: &PgContext) -> Option<Vec<Problem>> {
+pub(super) async fn problems(ctx: &PgContext) -> Result<Vec<Problem>, Failed> {
     let client = session(ctx, None).await?;
     let conditional = [
         (ctx.cluster().is_synchronous(), SYNCHRONOUS),
@@ -57,11 +56,8 @@ pub(super) async fn problems(ctx: &PgContext) -> Option<Vec<Problem>> {
         .chain(&pg.rewind)
         .map(user_of)
         .collect();
-    for row in client.query(EXPIRING, &[&users]).await.ok()? {
-        found.push(Problem::new(
-            Topic::Setting,
-            row.try_get::<_, String>(0).ok()?,
-        ));
+    for row in client.query(EXPIRING, &[&users]).await? {
+        found.push(Problem::new(Topic::Setting, row.try_get::<_, String>(0)?));
     }
-    Some(found)
+    Ok(found)
 }

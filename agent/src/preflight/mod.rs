@@ -8,7 +8,9 @@ mod doors;
 mod files;
 mod hazards;
 pub(crate) mod profile;
+mod query;
 mod rewind;
+mod wraparound;
 
 use crate::postgres::PgContext;
 use crate::postgres::jobs::would_start::libraries;
@@ -16,49 +18,49 @@ use garden_client::disk;
 use garden_config::Loader;
 use garden_report::rest::preflight::Problem;
 use garden_report::rest::preflight::Topic;
+use proto::dcs::ClusterView;
+use query::{Failed, checked};
 use std::time::Duration;
 
 /// Timeout of each check that queries the server, including the login.
 const LIMIT: Duration = Duration::from_secs(5);
 
 /// Runs all checks.
-pub async fn problems(ctx: &PgContext) -> Vec<Problem> {
+pub async fn problems(ctx: &PgContext, view: &ClusterView) -> Vec<Problem> {
     let on_disk = ctx.clone();
-    let (archive, hazards, files, rewind, libraries, trust) = tokio::join!(
-        tokio::time::timeout(LIMIT, archive::problem(ctx)),
-        async {
-            tokio::time::timeout(LIMIT, hazards::problems(ctx))
-                .await
-                .ok()?
-        },
+    let (archive, hazards, files, rewind, libraries, trust, wraparound) = tokio::join!(
+        checked("restore_command", archive::problem(ctx)),
+        checked("settings and rights", hazards::problems(ctx)),
         disk::on_disk(move || files::problems(&on_disk)),
-        rewind::problems(ctx),
-        tokio::time::timeout(LIMIT, missing_libraries(ctx)),
-        tokio::time::timeout(LIMIT, doors::unnamed_trust(ctx))
+        checked("what pg_rewind needs", rewind::problems(ctx)),
+        checked("shared_preload_libraries", missing_libraries(ctx)),
+        checked("pg_hba.conf", doors::unnamed_trust(ctx)),
+        checked("transaction IDs", wraparound::problem(ctx, view))
     );
-    let unchecked = |why: &str| vec![Problem::new(Topic::Unchecked, why)];
-    let mut found = files
-        .unwrap_or_else(|| unchecked("files were not checked, because the disk does not respond"));
-    found.extend(hazards.unwrap_or_else(|| {
-        unchecked("settings and rights were not checked, because PostgreSQL does not respond")
-    }));
-    found.extend(
-        ctx.config()
-            .warnings
-            .iter()
-            .map(|text| Problem::new(Topic::Setting, text)),
-    );
-    found.extend(archive.map_or_else(
-        |_| unchecked("restore_command was not checked, because it takes too long"),
-        Vec::from_iter,
-    ));
-    found.extend(rewind);
+    let mut found = files.unwrap_or_else(|| {
+        let text = "files were not checked, because the disk does not respond";
+        vec![Problem::new(Topic::Unchecked, text)]
+    });
+    let config = ctx.config();
+    let warnings = config.warnings.iter();
+    found.extend(warnings.map(|text| Problem::new(Topic::Setting, text)));
     found.extend(previous_configuration(ctx).await);
-    found.extend(libraries.ok().flatten());
-    found.extend(doors::of_configuration(&ctx.config()));
-    found.extend(trust.ok().flatten().unwrap_or_else(|| {
-        unchecked("pg_hba.conf was not checked, because PostgreSQL or the disk does not respond")
-    }));
+    found.extend(doors::of_configuration(&config));
+    let results = [hazards, archive, rewind, libraries, trust, wraparound];
+    let silent = Vec::from_iter(results.iter().filter_map(|one| one.as_ref().err().copied()));
+    if !silent.is_empty() {
+        let text = format!(
+            "not checked, because PostgreSQL, the disk or a program does not respond: {}",
+            silent.join(", ")
+        );
+        found.push(Problem::new(Topic::Unchecked, text));
+    }
+    for problem in results.into_iter().flatten().flatten() {
+        // One error usually stops all checks.
+        if !found.contains(&problem) {
+            found.push(problem);
+        }
+    }
     found
 }
 
@@ -75,7 +77,7 @@ async fn previous_configuration(ctx: &PgContext) -> Option<Problem> {
 }
 
 /// Finds `shared_preload_libraries` that are not installed. Checks all roles, because a failover changes the role.
-async fn missing_libraries(ctx: &PgContext) -> Option<Problem> {
+async fn missing_libraries(ctx: &PgContext) -> Result<Option<Problem>, Failed> {
     const NAME: &str = "shared_preload_libraries";
     let config = ctx.config();
     let pg = &config.postgresql;
@@ -89,7 +91,7 @@ async fn missing_libraries(ctx: &PgContext) -> Option<Problem> {
          parameter",
         missing.join(", ")
     );
-    (!missing.is_empty()).then(|| Problem::new(Topic::Library, text))
+    Ok((!missing.is_empty()).then(|| Problem::new(Topic::Library, text)))
 }
 
 /// Reads the configuration as the next start of the agent would.

@@ -1,7 +1,7 @@
 //! Whether `pg_rewind` could use this member's server, as its source or as its target. Roles and
 //! their rights are replicated, so they can also be checked on a standby.
 
-use super::LIMIT;
+use super::query::Failed;
 use crate::postgres::connect::{self, user_of};
 use crate::postgres::context::PgContext;
 use crate::postgres::jobs::rewind::REWIND_FUNCTIONS;
@@ -10,23 +10,19 @@ use garden_report::rest::preflight::{Problem, Topic};
 use std::path::Path;
 use tokio_postgres::{Client, Error};
 
-/// Returns no problems without `use_pg_rewind`, or if the server does not respond.
-pub(super) async fn problems(ctx: &PgContext) -> Vec<Problem> {
+/// Returns no problems without `use_pg_rewind`.
+pub(super) async fn problems(ctx: &PgContext) -> Result<Vec<Problem>, Failed> {
     let config = ctx.config();
     let pg = &config.postgresql;
     if !pg.use_pg_rewind {
-        return Vec::new();
+        return Ok(Vec::new());
     }
-    let work = async {
-        let client = connect::superuser(ctx).await.ok()?;
-        let mut found = settings(&client, pg).await.ok()?;
-        if let Some(user) = &pg.rewind {
-            found.extend(rights(&client, user, &pg.database).await.ok().flatten());
-        }
-        Some(found)
-    };
-    let found = tokio::time::timeout(LIMIT, work).await;
-    found.ok().flatten().unwrap_or_default()
+    let client = connect::superuser(ctx).await?;
+    let mut found = settings(&client, pg).await?;
+    if let Some(user) = &pg.rewind {
+        found.extend(rights(&client, user, &pg.database).await?);
+    }
+    Ok(found)
 }
 
 async fn settings(client: &Client, pg: &PostgresConfig) -> Result<Vec<Problem>, Error> {
@@ -44,8 +40,8 @@ async fn settings(client: &Client, pg: &PostgresConfig) -> Result<Vec<Problem>, 
         found.push(Problem::new(Topic::Socket, text));
     }
     if !logs_hints {
-        let text = "pg_rewind needs wal_log_hints or data checksums, and both are off. Set wal_log_hints to on and \
-                    restart PostgreSQL";
+        let text = "pg_rewind needs wal_log_hints or data checksums, and both are off. Set wal_log_hints to on with \
+                    `gardenctl edit-config`, and run `gardenctl roll`";
         found.push(Problem::new(Topic::Rewind, text));
     }
     Ok(found)

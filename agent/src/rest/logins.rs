@@ -41,7 +41,7 @@ pub(super) async fn logins(State(shared): State<Arc<Shared>>) -> Answer {
     };
     let (refused, mut problems, poolers, cache, unreachable) = tokio::join!(
         try_all(postgres, &servers),
-        preflight::problems(postgres),
+        preflight::problems(postgres, &seen),
         crate::pooler::findings(postgres),
         cache,
         shared
@@ -62,7 +62,7 @@ pub(super) async fn logins(State(shared): State<Arc<Shared>>) -> Answer {
         .map(|(name, found)| (name.as_str(), described(found)));
     let refused: BTreeMap<_, _> = refused.collect();
     let document = to_text(
-        &json!({ "refused": refused, "problems": problems, "poolers": poolers.problems,
+        &json!({ "refused": refused, "problems": problems, "checks_wraparound": true, "poolers": poolers.problems,
             "without_prepared_statements": poolers.without_prepared_statements, "unreachable": unreachable }),
     );
     let at = clock::now();

@@ -73,6 +73,7 @@ pub(super) async fn of_member(shared: &Shared, published: &Published) -> MemberR
             .filter(|sample| sample.in_recovery)
             .and_then(|sample| sample.target_timeline),
         trouble: published.trouble,
+        wraparound: postgres.vitals.with(|found| found.shortage),
         auto_reinit_ms: published.postgres.last_reinit.at().map(|at| at.0),
         commits_wait_seconds: published.unconfirmed.seconds(&published.postgres),
         commits_without_standby: published.commits_alone().then_some(true),

@@ -56,6 +56,14 @@ impl ConnectError {
         (code.len() == 5 && matches!(code.get(..2), Some("58" | "XX"))).then_some(text)
     }
 
+    /// The message with which a running server has refused a login or a statement; `None` if it has not responded.
+    pub fn refusal(&self) -> Option<&str> {
+        match self {
+            Self::Denied(_, text) | Self::Other(text) | Self::Full(text) => Some(text),
+            _ => None,
+        }
+    }
+
     /// The cause of the error if it needs action from an operator; otherwise `None`.
     pub fn cause(&self) -> Option<Cause> {
         match self {

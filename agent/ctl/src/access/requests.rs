@@ -3,7 +3,7 @@
 
 use crate::access::cluster::Cluster;
 use crate::access::contacts::{self, Contacts};
-use crate::access::session::Session;
+use crate::access::session::{QUESTION_LIMIT, Session};
 use crate::args::Group;
 use crate::error::{Stranger, chain};
 use crate::output::console;
@@ -15,7 +15,7 @@ use garden_report::rest::live::{self, Answer};
 use garden_report::rest::profile::Profile;
 use garden_report::rest::records;
 use hyper::Method;
-use proto::dcs::Snapshot;
+use proto::dcs::{MemberRecord, PgState, Snapshot};
 use proto::ids::MemberName;
 use proto::lease::peer::{self, Identity};
 use serde_json::{Map, Value, json};
@@ -42,9 +42,18 @@ impl Session {
         };
         let urls = cluster.contacts().into_iter();
         let (mut ours, others): (Contacts, Contacts) = urls.partition(|(name, _)| is_ours(name));
-        let (told, mut statuses) = tokio::join!(
+        let (mut told, mut statuses) = tokio::join!(
             self.ask_all(&cluster.scope, &ours, Some("garden"), ASK_LIMIT),
             self.ask_all(&cluster.scope, &others, None, ASK_LIMIT)
+        );
+        let mut busy = ours.clone();
+        busy.retain(|name, _| {
+            told.get(name).is_some_and(is_silence)
+                && cluster.view.member(name).is_some_and(loads_its_machine)
+        });
+        told.extend(
+            self.ask_all(&cluster.scope, &busy, Some("garden"), QUESTION_LIMIT)
+                .await,
         );
         // Version 0.1.0 reports its status only at `/patroni`.
         ours.retain(|name, _| told.get(name).is_some_and(lacks_status));
@@ -238,6 +247,15 @@ impl Session {
         }
         answers
     }
+}
+
+/// Whether the member's key shows work that can delay its agent's response. The worst case: it has died meanwhile, and
+/// a command waits [`QUESTION_LIMIT`] longer until its key has expired.
+fn loads_its_machine(record: &MemberRecord) -> bool {
+    let states = [PgState::Initdb, PgState::CreatingReplica];
+    states
+        .iter()
+        .any(|state| record.state.as_deref() == Some(state.as_str()))
 }
 
 /// Reads a response to `GET /garden`; `None` if it is not JSON.

@@ -5,12 +5,14 @@ use garden_report::backup::findings::Reply;
 use garden_report::rest::MemberReport;
 use garden_report::rest::live::SILENT;
 use garden_report::rest::member::Slot;
+use garden_report::rest::preflight::Topic;
 use garden_report::rest::profile::Profile;
 use proto::dcs::MemberRecord;
 use proto::ids::MemberName;
 use std::collections::BTreeMap;
 
 const NO_RESPONSE: &str = "no response";
+const REFUSED: &str = "PostgreSQL refuses the agent";
 const PATRONI: &str = "Patroni";
 const OLDER: &str = "an older agent";
 const NO_TEST: &str =
@@ -130,7 +132,41 @@ impl Patient<'_> {
         let mut trials = self.statuses();
         let tested = self.received(NO_TEST, |_, documents| documents.problems.as_ref());
         trials.evidence = tested.evidence.and(self.running());
+        for name in self
+            .agents
+            .keys()
+            .filter(|name| self.has(name, Topic::Refused))
+        {
+            trials.evidence.gaps.insert(name.clone(), REFUSED);
+        }
         trials
+    }
+
+    /// For the check of the transaction IDs, which may be among the prerequisites that an agent has not completed.
+    pub fn counters(&self) -> Evidence {
+        let able = self.received(OLDER, |_, documents| {
+            documents.checks_wraparound.then_some(documents)
+        });
+        let mut evidence = able.evidence.and(self.trials().evidence);
+        for name in self
+            .agents
+            .keys()
+            .filter(|name| self.has(name, Topic::Unchecked))
+        {
+            evidence.gaps.insert(name.clone(), NO_RESPONSE);
+        }
+        evidence
+    }
+
+    fn has(&self, name: &MemberName, topic: Topic) -> bool {
+        let Some(Agent::Answers(documents)) = self.agents.get(name) else {
+            return false;
+        };
+        documents
+            .problems
+            .iter()
+            .flatten()
+            .any(|problem| problem.topic == topic)
     }
 
     /// `GET /garden/profile`.
@@ -205,9 +241,9 @@ impl Patient<'_> {
             if record.state.as_deref() == Some(SILENT) {
                 evidence.gaps.insert(name.clone(), NO_RESPONSE);
             } else if !members.contains_key(name) {
-                evidence
-                    .gaps
-                    .insert(name.clone(), obstacle(record).unwrap_or(why));
+                let refused = self.has(name, Topic::Refused).then_some(REFUSED);
+                let why = refused.or(obstacle(record)).unwrap_or(why);
+                evidence.gaps.insert(name.clone(), why);
             }
         }
         Received { members, evidence }

@@ -158,12 +158,14 @@ fn sentence(scope: &str, (user, purpose, reason, cause): Problem<'_>, pairs: &Pa
              configuration, use `gardenctl edit-config` instead. The user has to exist, too"
         ),
         Some(Cause::TooManyConnections) => {
-            format!("Raise max_connections and max_wal_senders of {to}")
+            format!(
+                "Close sessions on {to}, or raise max_connections and max_wal_senders with `gardenctl edit-config {scope}`"
+            )
         }
         Some(Cause::NoDatabase) => {
             format!("postgresql.database of {from} has to name a database that exists")
         }
-        Some(Cause::Certificate) => String::from(Cause::Certificate.advice()),
+        Some(cause @ (Cause::Certificate | Cause::SessionsFail)) => String::from(cause.advice()),
         _ => format!("See the log of PostgreSQL on {to}"),
     };
     format!("{from} cannot log in to {whom} as {user} (for {purpose}): {reason}. {advice}")

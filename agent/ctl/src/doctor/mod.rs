@@ -13,7 +13,6 @@ mod commits;
 mod copies;
 mod evidence;
 mod exposure;
-mod former_names;
 mod logins;
 mod machines;
 mod members;
@@ -135,6 +134,8 @@ pub struct Documents {
     pub without_prepared_statements: Vec<String>,
     /// The prerequisites of a failover that the member lacks; `None` if the agent has not checked them.
     pub problems: Option<Vec<Problem>>,
+    /// Whether `problems` would include a shortage of transaction IDs.
+    pub checks_wraparound: bool,
     /// Seconds by which the member's clock is ahead of the local clock; negative if it is behind.
     pub clock_ahead: Option<i64>,
 }
@@ -267,10 +268,8 @@ fn print(cluster: &Cluster, mut findings: Vec<Finding>, all: bool) {
             "No problems found in cluster {scope} ({names}); --all shows what was checked ({checked}).{but}"
         );
     }
-    if !std::io::stdout().is_terminal() {
-        // Scripts written for version 0.1.0 search the output for the former check names, including passed checks.
-        findings.extend(former_names::of(&findings));
-    } else if !all {
+    // Scripts search the output for passed checks, too.
+    if !all && std::io::stdout().is_terminal() {
         findings.retain(|finding| finding.level > Level::Ok);
     }
     // The most severe findings come first.
@@ -451,6 +450,7 @@ async fn trial(session: &Session, record: &MemberRecord) -> Option<Documents> {
         without_prepared_statements: serde_json::from_value(field("without_prepared_statements"))
             .unwrap_or_default(),
         problems: serde_json::from_value(field("problems")).ok(),
+        checks_wraparound: field("checks_wraparound") == true,
         unreachable: serde_json::from_value(field("unreachable")).ok(),
         ..Documents::default()
     })

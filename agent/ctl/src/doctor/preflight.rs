@@ -5,6 +5,8 @@ use super::notes::{Concern, Notes};
 use garden_report::rest::preflight::Topic;
 use std::collections::BTreeMap;
 
+const WRAPAROUND: &str = "wraparound";
+
 /// One finding for each problem, with all members that have it.
 pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
     const CHECK: &str = "prerequisites";
@@ -12,6 +14,10 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
     let trials = patient.trials();
     for (name, documents) in trials.members {
         for problem in documents.problems.iter().flatten() {
+            // The check of the logins quotes the same error.
+            if problem.topic == Topic::Refused && documents.logins.get(name.as_str()).is_some() {
+                continue;
+            }
             let entry = found.entry(&problem.text);
             let (_, members) = entry.or_insert((problem.topic, Vec::new()));
             members.push(name.as_str());
@@ -22,6 +28,9 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
             Topic::Password => ("passwords", patient.exposure()),
             Topic::RestAccess => ("access to the REST API", patient.exposure()),
             Topic::Trust => ("access to PostgreSQL", patient.exposure()),
+            Topic::OldRows => (WRAPAROUND, Concern::Warn),
+            Topic::Wraparound => (WRAPAROUND, Concern::Fail),
+            Topic::Refused => (CHECK, Concern::Fail),
             Topic::Unchecked => (CHECK, Concern::Unchecked),
             // `replication::timeline_in_archive` reports it.
             Topic::Archive => continue,
@@ -38,6 +47,11 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
         };
         notes.add(check, level, format!("{}: {text}", members.join(", ")));
     }
+    notes.else_pass(
+        WRAPAROUND,
+        patient.counters(),
+        "enough transaction IDs and multixacts are left",
+    );
     notes.else_pass(
         CHECK,
         trials.evidence,

@@ -51,6 +51,12 @@ pub fn databases(patient: &Patient<'_>, notes: &mut Notes) {
     }
     let profiles = patient.profiles();
     for (name, profile) in profiles.members {
+        for (database, error) in &profile.refusals {
+            notes.warn(
+                CHECK,
+                format!("{name}: database {database} refuses the agent's checks: {error}"),
+            );
+        }
         let count = profile.unchecked_databases;
         if count > 0 {
             notes.add(CHECK, Concern::Unchecked, format!("{name}: {count} of the databases were not checked, because a login or a query failed or took too long, or a name is not UTF-8"));

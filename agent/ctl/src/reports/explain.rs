@@ -180,6 +180,7 @@ fn words(scope: &str, name: &MemberName, document: &MemberReport) -> Vec<String>
     let found = [
         problems::replay_paused(document),
         problems::archive(document),
+        problems::wraparound(document),
         problems::not_reloaded(scope, name, document),
     ];
     lines.extend(found.into_iter().flatten().map(|problem| problem.text));

@@ -72,7 +72,10 @@ async fn refusal<T>(login: impl Future<Output = Result<T, ConnectError>>) -> Opt
         Ok(Ok(_)) => return None,
         // Only PostgreSQL's message, without the agent's prefix.
         Ok(Err(ConnectError::Denied(cause, why))) => (Some(cause), why),
-        Ok(Err(ConnectError::Other(why))) => (None, why),
+        Ok(Err(err @ ConnectError::Other(_))) => (
+            err.server_fault().map(|_| Cause::SessionsFail),
+            err.refusal()?.to_owned(),
+        ),
         Ok(Err(err)) => (err.cause(), err.to_string()),
         Err(_) => (None, format!("no answer within {} s", LIMIT.as_secs())),
     };

@@ -15,6 +15,7 @@ pub(crate) mod monitor_connection;
 pub(crate) mod progress;
 pub(crate) mod reload_retry;
 pub(crate) mod stream;
+pub(crate) mod vitals;
 
 pub(crate) use archiving::Archiving;
 use backoff::Backoff;
@@ -120,6 +121,8 @@ pub struct PgContext {
     pub(crate) archive_wait: archive_wait::ArchiveWait,
     /// Whether the standby streams.
     pub(crate) stream: stream::Stream,
+    /// Why the running server does not work for its clients.
+    pub(crate) vitals: vitals::Vitals,
     /// The backoff for each database in which work on logical slots has failed.
     pub(super) patience: Backoff,
     /// The monitoring session with the local server.
@@ -219,6 +222,7 @@ impl PgContext {
             archiving: Archiving::default(),
             archive_wait: Default::default(),
             stream: Default::default(),
+            vitals: Default::default(),
             patience: Backoff::default(),
             kept: MonitorConnection::default(),
             control: Known::default(),

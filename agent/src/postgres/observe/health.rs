@@ -227,6 +227,9 @@ async fn postmaster(shared: &Shared, health: &watch::Sender<Health>) {
     let mut tests: Option<Tests> = None;
     loop {
         tokio::time::sleep(EVERY).await;
+        if tests.as_ref().map(|tests| tests.postmaster) != running(shared) {
+            (shared.ctx.vitals).with(|found| (found.test, found.shortage) = (None, None));
+        }
         let known = |pid| {
             tests
                 .take()

@@ -9,6 +9,7 @@ pub(crate) mod archiver;
 pub(crate) mod backlog;
 pub(crate) mod closed;
 mod control;
+pub(crate) mod counters;
 pub(crate) mod crash;
 pub(crate) mod health;
 pub(crate) mod idle;

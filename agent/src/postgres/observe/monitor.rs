@@ -13,6 +13,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_postgres::{Client, Row, Statement};
 
+/// Keeps a session's statements out of PostgreSQL's log.
+pub(super) const QUIET: &str =
+    "SET log_statement = none; SET log_duration = off; SET log_min_duration_statement = -1";
+
 /// Why there is no sample.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MonitorError {
@@ -125,11 +129,9 @@ impl Session {
     /// Prepares the query for the server's version.
     pub(crate) async fn open(client: Arc<Client>) -> Result<Self, MonitorError> {
         // The query runs every second, and would fill the log. It also works if these settings are refused.
-        let quiet =
-            "SET log_statement = none; SET log_duration = off; SET log_min_duration_statement = -1";
         let version = "SELECT pg_catalog.current_setting('server_version_num')::int4, \
             (SELECT pid FROM pg_catalog.pg_stat_activity WHERE backend_type = 'checkpointer' LIMIT 1)";
-        let (_, row) = tokio::join!(client.batch_execute(quiet), client.query_one(version, &[]));
+        let (_, row) = tokio::join!(client.batch_execute(QUIET), client.query_one(version, &[]));
         let row = row?;
         let version = u32::try_from(column::<i32>(&row, 0, "server_version_num")?).unwrap_or(0);
         let text = SAMPLE

@@ -143,6 +143,7 @@ pub async fn sample(ctx: &PgContext, state: &mut ProbeState) -> LocalPostgres {
             (Sql::None, clock::now())
         }
     };
+    (ctx.vitals).with(|found| found.monitoring.clone_from(&state.refusals.lasting));
     let sql = state.or_from_disk(ctx, process, sql).await;
     let readable = disk
         .as_ref()

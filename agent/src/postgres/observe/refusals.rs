@@ -4,9 +4,10 @@ use super::monitor::MonitorError;
 use crate::log::Pauses;
 use crate::postgres::connect::target::credentials;
 use crate::postgres::connect::{Role, user_of};
+use crate::postgres::context::vitals;
 use garden_client::postgres::ConnectError;
 use garden_config::PostgresConfig;
-use proto::core::reason::Cause;
+use proto::core::reason::{Cause, Diagnosis};
 use proto::core::seen::Sql;
 use proto::time::MonoTime;
 use std::time::Duration;
@@ -30,6 +31,8 @@ pub(crate) struct Refusals {
     verdict: Sql,
     /// The last attempt failed for a reason that later WAL may remove, such as an outdated password.
     pub denied: bool,
+    /// The refusal, once it has lasted.
+    pub lasting: Option<Diagnosis>,
     told: Pauses,
 }
 
@@ -61,12 +64,15 @@ impl Refusals {
         {
             tracing::warn!("the state of PostgreSQL is unknown: {err}");
         }
-        let Some((text, advice)) = refusal(err) else {
+        self.lasting = None;
+        let (Some((text, advice)), MonitorError::Connect(cause)) = (refusal(err), err) else {
             return;
         };
-        if self.postpone(now, 4, LONGEST_REST) >= PATIENCE
-            && self.told.problem(text, now, FIRST_PAUSE)
-        {
+        if self.postpone(now, 4, LONGEST_REST) < PATIENCE {
+            return;
+        }
+        self.lasting = vitals::public(cause);
+        if self.told.problem(text, now, FIRST_PAUSE) {
             let user = user_of(credentials(pg, Role::Superuser));
             tracing::warn!("PostgreSQL refuses our login as {user}: {text}: {advice}");
         }
@@ -82,7 +88,7 @@ impl Refusals {
     /// Resets the backoff after the server has stopped.
     pub(crate) fn forget(&mut self) {
         self.since = None;
-        self.denied = false;
+        (self.denied, self.lasting) = (false, None);
         self.until = MonoTime::default();
     }
 
@@ -92,7 +98,7 @@ impl Refusals {
             tracing::info!("PostgreSQL accepts our login again");
         }
         self.told.clear();
-        self.denied = false;
+        (self.denied, self.lasting) = (false, None);
         self.since = None;
     }
 }

@@ -3,14 +3,19 @@
 //! A test connection finds a postmaster that hangs, and a test login finds backends that fail at their start. Each
 //! costs a process, and log lines with `log_connections`, so both are rare unless the kernel gives a reason.
 
+use super::counters;
+use super::monitor::QUIET;
+use super::probe::SQL_LIMIT;
 use crate::clock;
 use crate::postgres::connect;
-use crate::postgres::context::PgContext;
+use crate::postgres::context::{PgContext, vitals};
 use crate::postgres::pgdata::{self, children};
 use garden_client::disk;
 use garden_client::postgres::ConnectError;
+use garden_report::rest::wraparound::Shortage;
 use proto::time::MonoTime;
 use std::time::Duration;
+use tokio_postgres::Client;
 
 /// The interval of both tests on a server that is idle and seems healthy.
 const IDLE_EVERY: Duration = Duration::from_secs(30);
@@ -131,9 +136,17 @@ impl Tests {
         if disk::on_disk(move || pgdata::is_starting(&dir)).await == Some(true) {
             return;
         }
-        let failure = connect::superuser_to(ctx, None, "Patroni heartbeat")
-            .await
-            .err();
+        let failure = match connect::superuser_to(ctx, None, "Patroni heartbeat").await {
+            Ok(client) => {
+                // A query that hangs must not delay the other tests.
+                let _ = tokio::time::timeout(SQL_LIMIT, query(ctx, &client)).await;
+                None
+            }
+            Err(err) => {
+                note_failure(ctx, Some(&err));
+                Some(err)
+            }
+        };
         self.denied = matches!(failure, Some(ConnectError::Denied(..)));
         match failure.as_ref().and_then(ConnectError::server_fault) {
             Some(text) if self.failing_since.is_none() => {
@@ -144,4 +157,23 @@ impl Tests {
             None => self.failing_since = None,
         }
     }
+}
+
+/// Runs the session's first query, which loads the libraries of some extensions. Its failure causes no failover, because
+/// it may concern only the agent's database.
+async fn query(ctx: &PgContext, client: &Client) {
+    let (_, found) = tokio::join!(client.batch_execute(QUIET), counters::shortage(client));
+    let found = found.map_err(|err| connect::classify(&err));
+    note_failure(ctx, found.as_ref().err());
+    let Ok(now) = found else { return };
+    let before = (ctx.vitals).with(|found| std::mem::replace(&mut found.shortage, now));
+    let level = |shortage: Shortage| (shortage.is_urgent(), shortage.left() == 0);
+    if let Some(now) = now.filter(|now| before.map(level) != Some(level(*now))) {
+        tracing::warn!("{now}. `gardenctl doctor` shows what holds VACUUM back");
+    }
+}
+
+fn note_failure(ctx: &PgContext, err: Option<&ConnectError>) {
+    let fault = err.filter(|err| err.server_fault().is_some());
+    (ctx.vitals).with(|found| found.test = fault.and_then(vitals::public));
 }

@@ -1,10 +1,11 @@
 //! What each database needs from this machine: libraries, and collations that sort as they did.
 
-use super::{session, texts};
 use crate::clock;
 use crate::postgres::PgContext;
 use crate::postgres::upkeep::database_names;
+use crate::preflight::query::{Failed, session, texts};
 use garden_report::rest::profile::Profile;
+use proto::core::reason::Cause;
 use proto::time::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,6 +14,9 @@ use tokio_postgres::Client;
 
 /// The time for one request. The rest of the databases is reported as not checked, and the next request continues.
 const LIMIT: Duration = Duration::from_secs(4);
+
+/// How many refusals are quoted. One rule of `pg_hba.conf` can cause hundreds.
+const REFUSALS_MAX: usize = 5;
 
 /// PostgreSQL 18 ignores `$libdir/` before a function's library, and searches `dynamic_library_path`.
 const LIBRARIES: &str = "SELECT DISTINCT CASE WHEN current_setting('server_version_num')::int >= 180000 \
@@ -38,8 +42,7 @@ struct Needs {
 
 struct Visit {
     at: MonoTime,
-    /// `None` if the login or a query has failed.
-    needs: Option<Needs>,
+    needs: Result<Needs, Failed>,
 }
 
 /// The last visit to each database. An open status page must not log in to every database all the time.
@@ -63,10 +66,17 @@ impl Databases {
         let mut libraries = BTreeSet::new();
         for name in &names {
             let visit = self.since(name, since);
-            let Some(needs) = visit.and_then(|visit| visit.needs.as_ref()) else {
-                profile.unchecked_databases += 1;
-                profile.pending_databases += usize::from(visit.is_none());
-                continue;
+            let needs = match visit.map(|visit| &visit.needs) {
+                Some(Ok(needs)) => needs,
+                Some(Err(failed)) => {
+                    note_failure(name, failed, profile);
+                    continue;
+                }
+                None => {
+                    profile.unchecked_databases += 1;
+                    profile.pending_databases += 1;
+                    continue;
+                }
             };
             libraries.extend(needs.libraries.iter().cloned());
             profile
@@ -97,7 +107,7 @@ impl Databases {
             let needs = match timeout_at(until, needs_of(ctx, name)).await {
                 Ok(needs) => needs,
                 // It has had all the time, and must not keep the next request from the others.
-                Err(_) if index == 0 => None,
+                Err(_) if index == 0 => Err(Failed::silent()),
                 Err(_) => return,
             };
             let at = clock::now();
@@ -106,13 +116,35 @@ impl Databases {
     }
 }
 
-async fn needs_of(ctx: &PgContext, database: &str) -> Option<Needs> {
+/// A system error also hits the applications. The status page shows defects to everybody, so other errors stay apart.
+fn note_failure(database: &str, Failed(err): &Failed, profile: &mut Profile) {
+    if let Some(error) = err.server_fault() {
+        let advice = Cause::SessionsFail.advice();
+        (profile.defects).insert(format!(
+            "sessions in database {database} fail: {error}. {advice}"
+        ));
+        return;
+    }
+    profile.unchecked_databases += 1;
+    // The client library cannot send a name that is not UTF-8.
+    let is_sent = !database.contains(char::REPLACEMENT_CHARACTER);
+    if let Some(error) = err
+        .refusal()
+        .filter(|_| is_sent && profile.refusals.len() < REFUSALS_MAX)
+    {
+        profile
+            .refusals
+            .insert(database.to_owned(), error.to_owned());
+    }
+}
+
+async fn needs_of(ctx: &PgContext, database: &str) -> Result<Needs, Failed> {
     let client = session(ctx, Some(database)).await?;
     let mut changed_collations = texts(&client, COLLATIONS).await?;
-    if ctx.major_version().await.ok()? >= 15 {
+    if ctx.major_version().await.map_err(|_| Failed::silent())? >= 15 {
         changed_collations.extend(texts(&client, DEFAULT_COLLATION).await?);
     }
-    Some(Needs {
+    Ok(Needs {
         libraries: texts(&client, LIBRARIES).await?,
         unlogged_tables: texts(&client, UNLOGGED).await?,
         changed_collations,

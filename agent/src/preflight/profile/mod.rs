@@ -5,9 +5,9 @@ mod settings;
 
 pub(crate) use databases::{COLLATIONS, DEFAULT_COLLATION, Databases};
 
+use super::query::{session, texts};
 use crate::postgres::context::{ProgramError, SHORT_PROGRAM_LIMIT};
-use crate::postgres::lossy::Lossy;
-use crate::postgres::{PgContext, conf, connect, libraries};
+use crate::postgres::{PgContext, conf, libraries};
 use garden_client::{disk, tls};
 use garden_report::rest::profile::Profile;
 use proto::config::PermanentSlot;
@@ -22,44 +22,29 @@ const TLS_FILES: &str = "SELECT name, setting FROM pg_settings \
 
 const PLUGINS: &str = "SELECT plugin::text FROM pg_replication_slots WHERE plugin IS NOT NULL";
 
-/// A session of the superuser; `None` if the login fails.
-pub(super) async fn session(ctx: &PgContext, database: Option<&str>) -> Option<Client> {
-    connect::superuser_to(ctx, database, "garden-agent checks")
-        .await
-        .ok()
-}
-
-/// The first column of a query's rows.
-pub(super) async fn texts(client: &Client, query: &str) -> Option<BTreeSet<String>> {
-    client
-        .query(query, &[])
-        .await
-        .ok()?
-        .iter()
-        .map(|row| Some(row.try_get::<_, Lossy>(0).ok()?.0))
-        .collect()
-}
-
 /// `None` if PostgreSQL does not respond. What was found in the databases is reused up to `max_age`.
 pub(crate) async fn collect(
     ctx: &PgContext,
     databases: &mut Databases,
     max_age: Duration,
 ) -> Option<Profile> {
-    let client = session(ctx, None).await?;
+    let client = session(ctx, None).await.ok()?;
     let mut profile = Profile::default();
     let mut needed = databases
         .examine(ctx, &client, max_age, &mut profile)
         .await?;
     settings::read(&client, &ctx.config().postgresql, &mut profile).await?;
-    let mut plugins = texts(&client, PLUGINS).await?;
+    let mut plugins = texts(&client, PLUGINS).await.ok()?;
     for (_, slot) in &ctx.cluster().slots {
         if let PermanentSlot::Logical { plugin, .. } = slot {
             plugins.insert(plugin.clone());
         }
     }
     needed.extend(plugins.iter().cloned());
-    for name in libraries::missing(ctx, &Vec::from_iter(needed).join(",")).await? {
+    for name in libraries::missing(ctx, &Vec::from_iter(needed).join(","))
+        .await
+        .ok()?
+    {
         profile.defects.insert(format!("the library {name}, which an extension or a logical slot needs, is missing. Install its package"));
     }
     profile.forbidden_plugins = forbidden(ctx, plugins).await?;

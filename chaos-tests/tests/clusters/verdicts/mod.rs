@@ -6,8 +6,10 @@ mod harm;
 mod neighbours;
 mod next_leader;
 mod next_start;
+mod refusals;
 mod settings;
 mod several_etcds;
+mod starts;
 
 use anyhow::{Result, ensure};
 use chaos_tests::binaries::server_account;

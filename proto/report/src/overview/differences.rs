@@ -1,6 +1,7 @@
 //! What would be different if a standby led. `doctor`, the status page, `switchover` and `roll` ask; no election does.
 
 use super::Facts;
+use crate::rest::MemberReport;
 use crate::rest::member::Slot;
 use crate::rest::profile::{Profile, Setting};
 use proto::config::Tags;
@@ -67,6 +68,7 @@ pub fn if_it_led(facts: &Facts, name: &MemberName) -> Vec<Difference> {
             .into_iter()
             .flatten(),
     );
+    found.extend(older_release(facts, facts, name));
     found.sort();
     found
 }
@@ -74,7 +76,27 @@ pub fn if_it_led(facts: &Facts, name: &MemberName) -> Vec<Difference> {
 /// The differences between the leader of a standby cluster and the primary; `None` unless both have reported.
 pub fn if_the_site_led(source: &Facts, target: &Facts) -> Option<Vec<Difference>> {
     let name = target.leader()?;
-    compare(source, name, target.profiles.get(name)?)
+    let mut found = compare(source, name, target.profiles.get(name)?)?;
+    found.extend(older_release(source, target, name));
+    Some(found)
+}
+
+/// Reports that `name`, a member of `own`, has not even installed the release that the leader of `source` runs.
+fn older_release(source: &Facts, own: &Facts, name: &MemberName) -> Option<Difference> {
+    let running = |report: &MemberReport| report.status("server_version")?.as_u64();
+    let (now, report) = (
+        running(source.report(source.leader()?)?)?,
+        own.report(name)?,
+    );
+    let then = report.newer_postgres.map(u64::from).or(running(report))?;
+    let [old, new] = [then, now].map(|number| format!("{}.{}", number / 10_000, number % 10_000));
+    (then < now).then(|| Difference {
+        kind: Kind::Setting,
+        text: format!(
+            "if {name} led, PostgreSQL would go back from {new} to {old}, and lose its fixes. Upgrade the packages there, \
+             and run `gardenctl roll`"
+        ),
+    })
 }
 
 /// Compares the profile of `name` with that of the leader.
@@ -313,14 +335,43 @@ fn certificate(facts: &Facts, now: &Profile, then: &Profile) -> Option<String> {
             .filter(|profile| profile.certificate_names.contains(*name));
         !is_own && (facts.profiles.len() == 2 || holders.count() > 1)
     };
+    let lacking = now.certificate_names.difference(&then.certificate_names);
     let lacking = some_of(
-        now.certificate_names
-            .difference(&then.certificate_names)
-            .filter(is_shared),
+        without_former_hosts(facts, &hosts, lacking.filter(is_shared).collect()).into_iter(),
     );
     (!lacking.is_empty() && !then.certificate_names.is_empty()).then(|| {
         format!(
             "clients that verify {lacking} would be refused. Renew its certificate with that name"
         )
     })
+}
+
+/// Removes the names of replaced members, which older certificates still list. etcd keeps no list of those, so they are
+/// the former leaders, and the names that differ from a present member or host only in digits. Addresses are removed if
+/// there is one for each such member. The worst case: an address that applications have taken over goes unchecked.
+fn without_former_hosts<'n>(
+    facts: &Facts,
+    hosts: &BTreeSet<String>,
+    mut names: Vec<&'n String>,
+) -> Vec<&'n String> {
+    let is_address = |name: &str| name.parse::<std::net::IpAddr>().is_ok();
+    let alike = |one: &str, other: &str| {
+        let stem = |name: &str| name.replace(|c: char| c.is_ascii_digit(), "");
+        !is_address(one) && stem(one) == stem(other)
+    };
+    let was_member = |name: &str| {
+        let mut lines = facts.view.history.lines.iter();
+        lines.any(|line| line.new_leader.as_deref() == Some(name))
+            || facts
+                .members()
+                .any(|(member, _)| alike(name, member.as_str()))
+    };
+    let count = |test: &dyn Fn(&str) -> bool| names.iter().filter(|name| test(name)).count();
+    let are_theirs =
+        hosts.iter().any(|host| is_address(host)) && count(&is_address) == count(&was_member);
+    names.retain(|name| match is_address(name) {
+        true => !are_theirs,
+        false => !was_member(name) && !hosts.iter().any(|host| alike(name, host)),
+    });
+    names
 }

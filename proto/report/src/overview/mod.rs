@@ -13,6 +13,7 @@ mod planned;
 pub mod problems;
 pub mod receipt;
 pub mod silence;
+pub mod slots;
 pub mod tree;
 pub mod verdict;
 mod way_out;

@@ -144,6 +144,7 @@ pub fn notes(facts: &Facts) -> Vec<Problem> {
             report.and_then(|report| not_reloaded(&facts.scope, name, report)),
             machine(facts, name, record),
             report.and_then(commits_alone),
+            report.and_then(wraparound),
         ];
         notes.extend(found.into_iter().flatten().map(|problem| problem.of(name)));
     }
@@ -450,6 +451,33 @@ pub fn replay_paused(report: &MemberReport) -> Option<Problem> {
     let action =
         "The agent resumes it unless the cluster is paused; PostgreSQL's log gives the cause";
     paused.then(|| Problem::new("WAL replay is paused", Some(action)))
+}
+
+/// A member whose data is intact, and whose PostgreSQL does not work for a reason that it reports.
+pub(super) fn correctable(facts: &Facts) -> Option<&MemberName> {
+    const CAUSES: [Cause; 10] = [
+        Cause::SessionsFail,
+        Cause::MissingLibrary,
+        Cause::BadConfiguration,
+        Cause::OutOfMemory,
+        Cause::PortInUse,
+        Cause::RestoreFailed,
+        Cause::ForeignTimeline,
+        Cause::WrongPassword,
+        Cause::LoginRejected,
+        Cause::NoDatabase,
+    ];
+    facts.members().map(|(name, _)| name).find(|name| {
+        let has_cause = |report: &MemberReport| CAUSES.iter().any(|cause| report.has_cause(*cause));
+        facts.report(name).is_some_and(has_cause) && !facts.lacks_data(name.as_str())
+    })
+}
+
+/// A primary is running out of transaction IDs, or of a similar counter.
+pub fn wraparound(report: &MemberReport) -> Option<Problem> {
+    let shortage = report.wraparound?;
+    let action = "A failover does not help. `gardenctl doctor` shows what holds VACUUM back";
+    Some(Problem::new(&shortage.to_string(), Some(action)).critical_if(shortage.is_urgent()))
 }
 
 /// A member cannot archive its WAL.

@@ -487,3 +487,78 @@ fn the_forecast_names_a_logical_slot_that_the_successor_lacks() {
         assert!(line.ends_with(end), "{line}");
     }
 }
+
+#[test]
+fn an_older_minor_release_is_a_difference() {
+    let told = |running: u32, installed: Option<u32>| {
+        let mut facts = cluster(&json!({}));
+        for (name, version, newer) in [("a", 150_020, None), ("b", running, installed)] {
+            let report = json!({"status": {"server_version": version}, "newer_postgres": newer});
+            facts
+                .reports
+                .insert(name.into(), Ok(MemberReport::parse(&report)));
+        }
+        differences::all(&facts).pop().map(|one| one.text)
+    };
+    let text = told(150_018, None).expect("a difference");
+    assert!(
+        text.starts_with("if b led, PostgreSQL would go back from 15.20 to 15.18"),
+        "{text}"
+    );
+    assert_eq!(told(150_021, None), None, "the standbys are upgraded first");
+    assert_eq!(
+        told(150_018, Some(150_020)),
+        None,
+        "it only needs its restart"
+    );
+}
+
+#[test]
+fn a_certificate_need_not_name_a_replaced_host() {
+    let told = |more: &[&str]| {
+        let at = |host: &str| json!({"conn_url": format!("postgres://{host}:5432/postgres")});
+        let mut facts =
+            cluster(&json!({"members/a": at("10.0.0.2"), "members/node4": at("10.0.0.4")}));
+        for (name, more) in [("a", more), ("b", more), ("node4", &[][..])] {
+            let names = ["a", "10.0.0.2"].iter().chain(more);
+            let profile = facts.profiles.entry(name.into()).or_default();
+            profile.certificate_names = names.map(ToString::to_string).collect();
+        }
+        differences::all(&facts).pop().map(|one| one.text)
+    };
+    assert_eq!(told(&["node1", "10.0.0.1"]), None);
+    for (more, named) in [
+        (
+            &["node1", "10.0.0.1", "db.test"][..],
+            "verify db.test would",
+        ),
+        (&["node1", "10.0.0.1", "10.0.0.9"], "10.0.0.9 would"),
+        (&["10.0.0.9"], "verify 10.0.0.9 would"),
+    ] {
+        assert!(
+            told(more).is_some_and(|text| text.contains(named)),
+            "{more:?}"
+        );
+    }
+}
+
+#[test]
+fn a_slot_that_the_agents_would_create_again_is_not_dropped_in_sql() {
+    let facts = cluster(&json!({
+        "config": {"slots": {"sample": {"type": "physical"}}},
+        "status": {"retain_slots": ["b", "gone"], "slots": {"cdc": 1}},
+    }));
+    for (slot, advice) in [
+        (
+            "sample",
+            "`gardenctl edit-config demo --set slots.sample=null`",
+        ),
+        ("b", "`gardenctl explain b`"),
+        ("gone", "`gardenctl forget`"),
+        ("cdc", "pg_drop_replication_slot('cdc') on the leader"),
+        ("other", "pg_drop_replication_slot('other') there"),
+    ] {
+        let text = slots::release("demo", &facts.view, &facts.config, slot);
+        assert!(text.ends_with(advice), "{text}");
+    }
+}

@@ -235,9 +235,10 @@ impl WayOut {
                 "{check}run `gardenctl resume {scope} \
                  --old-primary-is-down`, so that the agents start PostgreSQL and elect a leader. No synchronous commit is lost"
             ),
-            Self::StartMember => String::from(
-                "start or repair a member that has the data, because none can be promoted now. If all are lost, restore a backup",
-            ),
+            Self::StartMember => match super::problems::correctable(facts) {
+                Some(name) => format!("correct the error that {name} reports, because that member has its data"),
+                None => "start or repair a member that has the data, because none can be promoted now. If all are lost, restore a backup".into(),
+            },
             Self::BeginAgain => format!(
                 "mount the disks with the data, or restore a backup. To begin again with an empty database, run `gardenctl remove {scope}` and restart the agents"
             ),

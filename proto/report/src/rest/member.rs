@@ -2,6 +2,7 @@
 
 use crate::lost::Tail;
 use crate::rest::progress::Progress;
+use crate::rest::wraparound::Shortage;
 use proto::core::judge::slots::Owner;
 use proto::core::reason::Cause;
 use proto::core::seen::Refusal;
@@ -113,6 +114,8 @@ report! {
     target_timeline: Timeline = "integer",
     /// The worst finding about disks and postmaster: `cannot_write`, `no_sessions`, `disk_full` or `disk_nearly_full`.
     trouble: Trouble = "string" in [Trouble::CannotWrite, Trouble::NoSessions, Trouble::DiskFull, Trouble::DiskNearlyFull],
+    /// The counter that this primary is running out of, such as transaction IDs.
+    wraparound: Shortage = "object",
     /// When `garden.auto_reinit` last removed this member's data, in milliseconds since 1970.
     auto_reinit_ms: i64 = "integer",
     /// For how many seconds commits have waited for standbys.

@@ -26,6 +26,7 @@ pub mod requests;
 pub mod size;
 pub mod stamp;
 pub mod status;
+pub mod wraparound;
 
 pub use cluster::cluster_document;
 pub use handover::{HandoverKind, HandoverRequest};

@@ -32,6 +32,12 @@ pub enum Topic {
     Setting,
     /// The WAL archive cannot be read, or has a timeline of another server.
     Archive,
+    /// Rows have not been frozen for so long that transaction IDs or multixacts are getting scarce.
+    OldRows,
+    /// They have run out, or will soon.
+    Wraparound,
+    /// PostgreSQL has refused a check with an error.
+    Refused,
     /// A check that could not be made.
     Unchecked,
     /// A topic that only a newer agent version knows.

@@ -27,6 +27,8 @@ pub struct Profile {
     pub unchecked_databases: usize,
     /// For how many of those there was no time. A request with `max_age` continues with them.
     pub pending_databases: usize,
+    /// PostgreSQL's error for some of the unchecked databases, by name. It is not for open routes.
+    pub refusals: BTreeMap<String, String>,
     /// The parameters in the files that no loaded library defines, such as `app.jwt_secret`. An older agent sends none.
     pub custom_settings: Option<BTreeMap<String, Setting>>,
 }

@@ -65,6 +65,7 @@ fn agent(trouble: Option<&str>) -> Agent {
             &json!({"lost": [], "slots": [], "trouble": trouble}),
         )),
         problems: Some(Vec::new()),
+        checks_wraparound: true,
         poolers: json!([]),
         unreachable: Some([].into()),
         ..Documents::default()

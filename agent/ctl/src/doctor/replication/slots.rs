@@ -2,6 +2,8 @@
 
 use super::super::Patient;
 use super::super::notes::Notes;
+use crate::access::cluster::Cluster;
+use garden_report::overview::slots::release;
 use garden_report::rest::member::Slot;
 use proto::core::judge::slots::Owner;
 use proto::ids::MemberName;
@@ -29,7 +31,7 @@ pub fn slots(patient: &Patient<'_>, notes: &mut Notes) {
     for (member, slots) in received.members {
         let leads = patient.cluster.leader() == Some(member);
         for slot in slots {
-            retained_wal(member, slot, notes);
+            retained_wal(patient.cluster, member, slot, notes);
             if slot.logical && !leads && slot.is_usable() && is_lost(&slot.name) {
                 last_copy(member, slot, notes);
             } else if slot.belongs_to(Owner::Unknown) && !is_lost(&slot.name) {
@@ -45,9 +47,14 @@ pub fn slots(patient: &Patient<'_>, notes: &mut Notes) {
     );
 }
 
-fn retained_wal(member: &MemberName, slot: &Slot, notes: &mut Notes) {
+fn retained_wal(cluster: &Cluster, member: &MemberName, slot: &Slot, notes: &mut Notes) {
     let (name, kept) = (&slot.name, slot.kept_bytes.unwrap_or(0));
-    if slot.lost {
+    let of_member = cluster
+        .members()
+        .find(|(other, _)| other.slot_name() == *name);
+    if let Some((owner, _)) = of_member.filter(|_| slot.lost) {
+        notes.warn(CHECK, format!("{name} on {member} has lost WAL that the member {owner} needs: see `gardenctl explain {owner}`"));
+    } else if slot.lost {
         notes.warn(
             CHECK,
             format!("{name} on {member} has lost WAL that its consumer needs: drop it, and set up the consumer again"),
@@ -56,9 +63,9 @@ fn retained_wal(member: &MemberName, slot: &Slot, notes: &mut Notes) {
         notes.warn(
             CHECK,
             format!(
-                "{name} on {member} is not in use and keeps {} MB of WAL: start its consumer, or drop it \
-                 before the disk is full",
-                megabytes(kept)
+                "{name} on {member} is not in use and keeps {} MB of WAL, which can fill the disk: {}",
+                megabytes(kept),
+                release(&cluster.scope, &cluster.view, &cluster.config, name)
             ),
         );
     }

@@ -3,26 +3,29 @@
 use crate::postgres::connect;
 use crate::postgres::context::PgContext;
 use garden_client::disk;
+use garden_client::postgres::ConnectError;
 use std::path::{Path, PathBuf};
 
 const WHERE: &str = "SELECT setting, pg_catalog.current_setting('dynamic_library_path') \
     FROM pg_catalog.pg_config WHERE name = 'PKGLIBDIR'";
 
 /// The names in `list` for which the local PostgreSQL would find no file. `list` is the value of a parameter such as
-/// `shared_preload_libraries`. Returns `None` if the server or the disk does not respond.
-pub async fn missing(ctx: &PgContext, list: &str) -> Option<Vec<String>> {
+/// `shared_preload_libraries`.
+pub async fn missing(ctx: &PgContext, list: &str) -> Result<Vec<String>, ConnectError> {
     if list.trim().is_empty() {
-        return Some(Vec::new());
+        return Ok(Vec::new());
     }
-    let client = connect::superuser(ctx).await.ok()?;
-    let row = client.query_one(WHERE, &[]).await.ok()?;
+    let failed = |err: tokio_postgres::Error| connect::classify(&err);
+    let client = connect::superuser(ctx).await?;
+    let row = client.query_one(WHERE, &[]).await.map_err(failed)?;
     let places = Places {
-        libdir: row.try_get(0).ok()?,
-        search_path: row.try_get(1).ok()?,
+        libdir: row.try_get(0).map_err(failed)?,
+        search_path: row.try_get(1).map_err(failed)?,
         data_dir: ctx.data_dir(),
     };
     let list = list.to_owned();
-    disk::on_disk(move || places.missing(&list, Path::is_file)).await
+    let found = disk::on_disk(move || places.missing(&list, Path::is_file)).await;
+    found.ok_or_else(|| ConnectError::Silent(String::from("its disk does not respond")))
 }
 
 /// Where PostgreSQL looks for a library (PostgreSQL documentation, "Dynamic Loading").

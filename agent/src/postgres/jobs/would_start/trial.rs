@@ -82,7 +82,7 @@ pub(super) async fn obstacle(ctx: &PgContext, state: &ConfState) -> Option<Strin
         number(&printed.stdout)?.saturating_mul(1024)
     } else {
         let list = trial.value("shared_preload_libraries").await?;
-        if let Some(name) = libraries::missing(ctx, &list).await?.first() {
+        if let Some(name) = libraries::missing(ctx, &list).await.ok()?.first() {
             return Some(format!("the library \"{name}\" is not installed"));
         }
         number(&trial.value("shared_buffers").await?)?.saturating_mul(8)

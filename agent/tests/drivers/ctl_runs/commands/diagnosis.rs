@@ -139,13 +139,16 @@ async fn the_doctor_finds_nothing_in_a_healthy_cluster_and_fails_on_serious_prob
         outcome.stdout.contains("| SKIP   | archive "),
         "Patroni does not report it"
     );
-    // The output is not a terminal, so it includes the passed checks, also under their names in version 0.1.0.
+    // The output is not a terminal, so it includes the passed checks.
+    assert_eq!(
+        outcome.stdout.matches("all standbys are running").count(),
+        1
+    );
     for check in [
         "leader",
         "standbys",
-        "servers",
-        "synchronous mode",
-        "pending",
+        "synchronous commits",
+        "pending restart",
     ] {
         let row = format!("| OK     | {check}  ");
         assert!(outcome.stdout.contains(&row), "{check}: {}", outcome.stdout);
