@@ -82,6 +82,7 @@ FROM toolchain AS programs
 WORKDIR /src
 COPY deploy/prebuilt deploy/prebuilt
 COPY deploy/systemd/put-programs deploy/systemd/
+COPY deploy/monitoring deploy/monitoring
 COPY Cargo.toml Cargo.lock ./
 COPY proto proto
 COPY agent agent

@@ -30,6 +30,7 @@ pub mod rest;
 mod alarm;
 mod archive;
 mod backup;
+mod checkup;
 pub mod cli;
 mod copy;
 pub mod fuzz_entry;

@@ -560,6 +560,7 @@ services:
       - ${STACK_DIRECTORY:-.}/../monitoring/prometheus:/etc/prometheus:ro
       - ${STACK_DIRECTORY:-.}/../monitoring/alerts.yml:/etc/prometheus-rules/alerts.yml:ro
       - ${STACK_DIRECTORY:-.}/../monitoring/alerts-stack.yml:/etc/prometheus-rules/alerts-stack.yml:ro
+      - ${STACK_DIRECTORY:-.}/monitoring/alerts.yml:/etc/prometheus-rules/alerts-gardenos.yml:ro
       - ${STACK_DIRECTORY:-.}/certs/clients:/etc/gardenos/certs:ro
       - prometheus-data:/prometheus
     mem_limit: ${PROMETHEUS_MEMORY:-768m}
@@ -588,6 +589,7 @@ services:
       - ${STACK_DIRECTORY:-.}/../monitoring/grafana:/etc/grafana/provisioning:ro
       - ${STACK_DIRECTORY:-.}/../monitoring/dashboard.json:/etc/gardenos/dashboards/garden-agent.json:ro
       - ${STACK_DIRECTORY:-.}/../monitoring/dashboard-stack.json:/etc/gardenos/dashboards/gardenos-stack.json:ro
+      - ${STACK_DIRECTORY:-.}/monitoring/dashboard.json:/etc/gardenos/dashboards/gardenos-postgres.json:ro
       - ${STACK_DIRECTORY:-.}/runtime/grafana:/etc/gardenos/grafana:ro
     mem_limit: ${GRAFANA_MEMORY:-512m}
     cpus: ${GRAFANA_CPUS:-1}

@@ -20,12 +20,13 @@ rustdoc() { RUSTDOCFLAGS='-D warnings' lint_cargo doc --locked --workspace --lib
 
 alert_rules() {
     local promtool alert dir=deploy/monitoring
-    promtool=$(promtool_binary) || return
+    promtool=$(prometheus_program promtool) || return
     while read -r alert; do
         grep -q "alertname=\"$alert\"" "$dir/alerts-test.yml" || die "no test in $dir/alerts-test.yml fires $alert"
         grep -qx "## $alert" docs/how-to/alerts.md || die "docs/how-to/alerts.md has no section for $alert"
-    done < <(sed -n 's/^ *- alert: //p' "$dir/alerts.yml")
-    "$promtool" check rules "$dir"/alerts{,-stack}.yml && "$promtool" test rules "$dir/alerts-test.yml"
+    done < <(sed -n 's/^ *- alert: //p' "$dir"/alerts{,-stack}.yml)
+    "$promtool" check rules "$dir"/alerts{,-stack}.yml deploy/gardenos-prod/monitoring/alerts.yml &&
+        "$promtool" test rules "$dir/alerts-test.yml"
 }
 
 all_lints() {

@@ -234,16 +234,16 @@ ansible_tools() {
     echo "$venv"
 }
 
-# promtool_binary: prints the path of Prometheus' promtool. Debian 12 has it in the package of the server, which would start
-# a service if it were installed.
-promtool_binary() {
+# prometheus_program prometheus|promtool: prints its path. Debian 12 has both in one package, which would start a service if
+# it were installed.
+prometheus_program() {
     local dir=$project/target/cache/debian-promtool
-    program promtool && return
+    program "$1" && return
     if [ ! -e "$dir/.complete" ]; then
         debian_lists "$dir" bookworm && apt_in "$dir" download prometheus && debian_unpack "$dir" prometheus || return
         touch "$dir/.complete"
     fi
-    echo "$dir/usr/bin/promtool"
+    echo "$dir/usr/bin/$1"
 }
 
 # mdbook_binary: prints the path of mdBook, which renders the manual.

@@ -1,102 +1,80 @@
-# Alert rules for what is around the agents in the production stack: HAProxy, etcd, PostgreSQL's metrics,
-# backups. Those for the agents are in alerts.yml.
+# Alert rules for HAProxy and etcd. They need the rules of alerts.yml.
 groups:
-- name: gardenos-haproxy
+# Only targets with the label scope count, because the same Prometheus may scrape other servers of these kinds.
+- name: garden-haproxy
   rules:
   - alert: HaproxyDown
-    expr: up{job="haproxy"} == 0
+    expr: up{job="haproxy", scope!=""} == 0 unless garden:removed
+    for: 1m
+    labels: {severity: critical}
+    annotations:
+      summary: "HAProxy on {{ $labels.instance }} does not answer"
+      runbook: docs/how-to/alerts.md#haproxydown
+  - alert: NoWritableServer
+    expr: haproxy_backend_active_servers{proxy="current_primary", scope!=""} < 1 unless on (scope, instance) garden:removed
     for: 30s
     labels: {severity: critical}
     annotations:
-      summary: "HAProxy does not answer: no client reaches the database"
-  - alert: NoWritableServer
-    expr: sum(haproxy_backend_active_servers{proxy="current_primary"}) < 1
+      summary: "HAProxy on {{ $labels.instance }} has no server for writes"
+      runbook: docs/how-to/alerts.md#nowritableserver
+  - alert: TwoWritableServers
+    expr: haproxy_backend_active_servers{proxy="current_primary", scope!=""} > 1
     for: 15s
     labels: {severity: critical}
     annotations:
-      summary: "port 5000 reaches no server"
-      description: "gardenctl list and gardenctl explain in any node's container say why."
-  - alert: TwoWritableServers
-    expr: sum(haproxy_backend_active_servers{proxy="current_primary"}) > 1
-    for: 5s
-    labels: {severity: critical}
-    annotations:
-      summary: "HAProxy sends writes to more than one server"
+      summary: "HAProxy on {{ $labels.instance }} sends writes to more than one server"
+      runbook: docs/how-to/alerts.md#twowritableservers
   - alert: NoReadServer
-    expr: sum(haproxy_backend_active_servers{proxy="replicas"}) < 1
+    # GardenOS calls the backend replicas.
+    expr: >-
+      haproxy_backend_active_servers{proxy=~"reads|replicas", scope!=""} < 1
+      unless on (scope) garden_agent_single_member == 1
+      unless on (scope, instance) garden:removed
     for: 2m
     labels: {severity: warning}
     annotations:
-      summary: "port 5001 has no standby; the primary takes the reads"
+      summary: "HAProxy on {{ $labels.instance }} has no standby; the primary takes the reads"
+      runbook: docs/how-to/alerts.md#noreadserver
   - alert: ConnectionsNearLimit
-    expr: max by (proxy, server) (haproxy_server_current_sessions / haproxy_server_limit_sessions) > 0.85
+    expr: haproxy_frontend_current_sessions{proxy=~"writes|reads", scope!=""} / haproxy_frontend_limit_sessions > 0.85
     for: 5m
     labels: {severity: warning}
     annotations:
-      summary: "{{ $labels.server }} has {{ $value | humanizePercentage }} of its connections in use"
-  - alert: ConnectionsRefused
-    expr: sum by (proxy) (increase(haproxy_frontend_denied_connections_total[5m])) > 0
-    labels: {severity: warning}
-    annotations:
-      summary: "{{ $labels.proxy }} refuses connections: one address opens too many, or too fast"
-- name: gardenos-etcd
+      summary: "HAProxy on {{ $labels.instance }} has {{ $value | humanizePercentage }} of its connections for {{ $labels.proxy }} in use"
+      runbook: docs/how-to/alerts.md#connectionsnearlimit
+- name: garden-etcd
   rules:
   - alert: EtcdMemberDown
-    expr: up{job="etcd"} == 0
+    expr: up{job="etcd", scope!=""} == 0 unless garden:removed
     for: 1m
     labels: {severity: warning}
     annotations:
-      summary: "{{ $labels.instance }} is down"
-      description: "etcd tolerates the loss of one of three servers; after two, no leader can be elected. See scripts/replace-etcd-member."
+      summary: "etcd on {{ $labels.instance }} does not answer"
+      runbook: docs/how-to/alerts.md#etcdmemberdown
   - alert: EtcdNoLeader
-    expr: max(etcd_server_has_leader) == 0
+    expr: max by (scope) (etcd_server_has_leader{scope!=""}) == 0
     for: 15s
     labels: {severity: critical}
     annotations:
-      summary: "etcd has no leader"
+      summary: "the etcd of {{ $labels.scope }} has no leader"
+      runbook: docs/how-to/alerts.md#etcdnoleader
   - alert: EtcdSlowDisk
-    expr: histogram_quantile(0.99, sum by (instance, le) (rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m]))) > 0.1
+    expr: histogram_quantile(0.99, sum by (scope, instance, le) (rate(etcd_disk_wal_fsync_duration_seconds_bucket{scope!=""}[5m]))) > 0.1
     for: 5m
     labels: {severity: warning}
     annotations:
-      summary: "{{ $labels.instance }} takes {{ $value | humanizeDuration }} to write to its disk"
-      description: "etcd shares the disk with PostgreSQL; move etcd's volume to a separate disk."
+      summary: "etcd on {{ $labels.instance }} takes {{ $value | humanizeDuration }} to write to its disk"
+      runbook: docs/how-to/alerts.md#etcdslowdisk
   - alert: EtcdElections
-    expr: increase(etcd_server_leader_changes_seen_total[1h]) > 4
+    expr: max by (scope) (increase(etcd_server_leader_changes_seen_total{scope!=""}[1h])) > 4
     labels: {severity: warning}
     annotations:
-      summary: "etcd changes its leader often"
+      summary: "the etcd of {{ $labels.scope }} changes its leader often"
+      runbook: docs/how-to/alerts.md#etcdelections
   - alert: EtcdNearQuota
-    expr: etcd_mvcc_db_total_size_in_bytes / etcd_server_quota_backend_bytes > 0.7
+    expr: etcd_mvcc_db_total_size_in_bytes{scope!=""} / etcd_server_quota_backend_bytes > 0.7
     for: 5m
     labels: {severity: critical}
     annotations:
-      summary: "{{ $labels.instance }} is nearly full; a full etcd accepts no writes, so no leader can be elected"
-- name: gardenos-postgres
-  rules:
-  - alert: PostgresExporterDown
-    expr: up{job="postgres"} == 0 or pg_up == 0
-    for: 2m
-    labels: {severity: warning}
-    annotations:
-      summary: "no PostgreSQL metrics from {{ $labels.instance }}"
-  - alert: PostgresConnectionsNearLimit
-    expr: sum by (instance) (pg_stat_activity_count) / on (instance) pg_settings_max_connections > 0.85
-    for: 5m
-    labels: {severity: warning}
-    annotations:
-      summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of max_connections in use"
-  - alert: SlotHoldsWal
-    expr: pg_replication_slot_slot_is_active == 0
-    for: 30m
-    labels: {severity: warning}
-    annotations:
-      summary: "no consumer reads the slot {{ $labels.slot_name }} on {{ $labels.instance }}"
-      description: "The slot retains WAL up to max_slot_wal_keep_size, and is then invalidated."
-  - alert: ArchiveFails
-    expr: increase(pg_stat_archiver_failed_count[15m]) > 0 and on (instance) increase(pg_stat_archiver_archived_count[15m]) == 0
-    for: 15m
-    labels: {severity: critical}
-    annotations:
-      summary: "WAL of {{ $labels.instance }} does not reach the backup repository"
-      description: "Point-in-time recovery ends at the last archived file, and the disk fills up. Run scripts/backup check."
+      summary: "etcd on {{ $labels.instance }} is nearly full; a full etcd accepts no writes, so no leader can be elected"
+      runbook: docs/how-to/alerts.md#etcdnearquota

@@ -1,7 +1,7 @@
-# Tests of alerts.yml: promtool test rules deploy/monitoring/alerts-test.yml
+# Tests of the alert rules: promtool test rules deploy/monitoring/alerts-test.yml
 # Each check lists all alerts that fire, so it also shows that the others are quiet. A sample is 15 s unless a case says
 # otherwise; "1x40" is the value 1 for ten minutes, and "_" is a failed scrape.
-rule_files: [alerts.yml]
+rule_files: [alerts.yml, alerts-stack.yml]
 evaluation_interval: 15s
 tests:
 - name: a healthy cluster
@@ -502,3 +502,139 @@ tests:
     exp_samples:
     - {labels: '{alertname="BackupsFail"}', value: 1}
     - {labels: '{alertname="WalFillsDisk",name="a"}', value: 1}
+
+- name: a host is lost and replaced, and later all hosts are lost
+  interval: 1m
+  input_series:
+  - {series: 'up{scope="demo",job="patroni",instance="a:8008",discovered_by="garden-agent"}', values: 1x19 0x10}
+  - {series: 'up{scope="demo",job="patroni",instance="b:8008",discovered_by="garden-agent"}', values: 0x30}
+  - {series: 'up{scope="demo",job="etcd",instance="b:2381",discovered_by="garden-agent"}', values: 0x30}
+  - {series: 'up{scope="demo",job="haproxy",instance="b:7000",discovered_by="garden-agent"}', values: 0x30}
+  - {series: 'garden_target{scope="demo",name="a",job="patroni",instance="a:8008",discovered_by="garden-agent",service="patroni",target="a:8008"}', values: 1x19 stale}
+  - {series: 'garden_target{scope="demo",name="a",job="patroni",instance="a:8008",discovered_by="garden-agent",service="patroni",target="b:8008"}', values: 1x9 stale}
+  - {series: 'garden_target{scope="demo",name="a",job="patroni",instance="a:8008",discovered_by="garden-agent",service="etcd",target="b:2381"}', values: 1x9 stale}
+  - {series: 'garden_target{scope="demo",name="a",job="patroni",instance="a:8008",discovered_by="garden-agent",service="haproxy",target="b:7000"}', values: 1x9 stale}
+  - {series: 'up{job="etcd",instance="foreign:2381"}', values: 0x30}
+  promql_expr_test:
+  - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+    eval_time: 5m
+    exp_samples:
+    - {labels: '{alertname="AgentDown",instance="b:8008"}', value: 1}
+    - {labels: '{alertname="EtcdMemberDown",instance="b:2381"}', value: 1}
+    - {labels: '{alertname="HaproxyDown",instance="b:7000"}', value: 1}
+  - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+    eval_time: 15m
+    exp_samples: []
+  - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+    eval_time: 25m
+    exp_samples:
+    - {labels: '{alertname="AgentDown",instance="a:8008"}', value: 1}
+    - {labels: '{alertname="AgentDown",instance="b:8008"}', value: 1}
+    - {labels: '{alertname="EtcdMemberDown",instance="b:2381"}', value: 1}
+    - {labels: '{alertname="HaproxyDown",instance="b:7000"}', value: 1}
+
+- name: a new member is not discovered, beside a host that is scraped by another name
+  interval: 1m
+  input_series:
+  - {series: 'up{scope="demo",job="patroni",instance="a:8008",discovered_by="garden-agent"}', values: 1x20}
+  - {series: 'garden_target{scope="demo",name="a",job="patroni",instance="a:8008",discovered_by="garden-agent",service="patroni",target="a:8008"}', values: 1x20}
+  - {series: 'garden_target{scope="demo",name="a",job="patroni",instance="a:8008",discovered_by="garden-agent",service="patroni",target="c:8008"}', values: 1x20}
+  - {series: 'garden_target{scope="demo",name="a",job="patroni",instance="a:8008",discovered_by="garden-agent",service="etcd",target="a:2381"}', values: 1x20}
+  - {series: 'up{scope="demo",job="patroni",instance="b.example:8008"}', values: 0x20}
+  promql_expr_test:
+  - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+    eval_time: 10m
+    exp_samples:
+    - {labels: '{alertname="AgentDown",instance="b.example:8008"}', value: 1}
+    - {labels: '{alertname="AgentNotScraped",instance="c:8008"}', value: 1}
+
+- name: doctor sees a switchover, and then a lasting failure and a warning
+  interval: 1m
+  input_series:
+  - {series: 'garden_doctor_findings{scope="demo",name="a",check="leader",level="fail"}', values: 0 1x7 0x90}
+  - {series: 'garden_doctor_findings{scope="demo",name="b",check="leader",level="fail"}', values: 0 0 1 1 0x90}
+  - {series: 'garden_doctor_findings{scope="demo",name="a",check="next start",level="fail"}', values: 0x19 1x4 stale}
+  - {series: 'garden_doctor_findings{scope="demo",name="b",check="next start",level="fail"}', values: 0x20 1x70}
+  - {series: 'garden_doctor_findings{scope="demo",name="b",check="certificates",level="warn"}', values: 1x90}
+  - {series: 'garden_doctor_findings{scope="demo",name="b",check="etcd",level="unchecked"}', values: 1x90}
+  promql_expr_test:
+  - expr: count by (alertname, check) (ALERTS{alertstate="firing"})
+    eval_time: 8m45s
+    exp_samples: []
+  - expr: count by (alertname, check) (ALERTS{alertstate="firing"})
+    eval_time: 12m
+    exp_samples: []
+  - expr: count by (alertname, check) (ALERTS{alertstate="firing"})
+    eval_time: 31m
+    exp_samples:
+    - {labels: '{alertname="DoctorFails",check="next start"}', value: 1}
+  - expr: count by (alertname, check) (ALERTS{alertstate="firing"})
+    eval_time: 61m
+    exp_samples:
+    - {labels: '{alertname="DoctorFails",check="next start"}', value: 1}
+    - {labels: '{alertname="DoctorWarns",check="certificates"}', value: 1}
+    - {labels: '{alertname="DoctorWarns",check="etcd"}', value: 1}
+
+- name: doctor stops running on one member, and catches up on another after a pause of Prometheus
+  interval: 1m
+  input_series:
+  - {series: 'garden_doctor_age_seconds{scope="demo",name="a"}', values: 0+60x20}
+  - {series: 'garden_doctor_age_seconds{scope="demo",name="b"}', values: 9000+60x2 60x20}
+  promql_expr_test:
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 5m
+    exp_samples: []
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 17m
+    exp_samples:
+    - {labels: '{alertname="DoctorDoesNotRun",name="a"}', value: 1}
+
+- name: HAProxy sees a failover, and later loses its servers
+  interval: 15s
+  input_series:
+  - {series: 'haproxy_backend_active_servers{scope="demo",instance="a:7000",proxy="current_primary"}', values: 1 0 0 2 1x15 0x30}
+  - {series: 'haproxy_backend_active_servers{scope="demo",instance="b:7000",proxy="current_primary"}', values: 1x19 2x30}
+  - {series: 'haproxy_backend_active_servers{scope="demo",instance="a:7000",proxy="reads"}', values: 2x19 0x30}
+  - {series: 'haproxy_backend_active_servers{scope="demo",instance="b:7000",proxy="replicas"}', values: 2x19 0x30}
+  - {series: 'haproxy_frontend_current_sessions{scope="demo",instance="a:7000",proxy="writes"}', values: 900x50}
+  - {series: 'haproxy_frontend_limit_sessions{scope="demo",instance="a:7000",proxy="writes"}', values: 1000x50}
+  - {series: 'haproxy_backend_active_servers{scope="one",instance="c:7000",proxy="reads"}', values: 0x50}
+  - {series: 'garden_agent_single_member{scope="one",name="c"}', values: 1x50}
+  promql_expr_test:
+  - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+    eval_time: 30s
+    exp_samples: []
+  - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+    eval_time: 45s
+    exp_samples: []
+  - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+    eval_time: 8m
+    exp_samples:
+    - {labels: '{alertname="NoWritableServer",instance="a:7000"}', value: 1}
+    - {labels: '{alertname="TwoWritableServers",instance="b:7000"}', value: 1}
+    - {labels: '{alertname="NoReadServer",instance="a:7000"}', value: 1}
+    - {labels: '{alertname="NoReadServer",instance="b:7000"}', value: 1}
+    - {labels: '{alertname="ConnectionsNearLimit",instance="a:7000"}', value: 1}
+
+- name: etcd is slow, fills up and loses its leader
+  interval: 1m
+  input_series:
+  - {series: 'etcd_server_has_leader{scope="demo",instance="a:2381"}', values: 1x9 0x10}
+  - {series: 'etcd_server_has_leader{scope="other",instance="z:2381"}', values: 1x20}
+  - {series: 'etcd_server_leader_changes_seen_total{scope="demo",instance="a:2381"}', values: 1x5 2+1x14}
+  - {series: 'etcd_disk_wal_fsync_duration_seconds_bucket{scope="demo",instance="a:2381",le="0.064"}', values: 0+100x5 500x14}
+  - {series: 'etcd_disk_wal_fsync_duration_seconds_bucket{scope="demo",instance="a:2381",le="0.256"}', values: 0+100x20}
+  - {series: 'etcd_disk_wal_fsync_duration_seconds_bucket{scope="demo",instance="a:2381",le="+Inf"}', values: 0+100x20}
+  - {series: 'etcd_mvcc_db_total_size_in_bytes{scope="demo",instance="a:2381"}', values: 10x5 80x14}
+  - {series: 'etcd_server_quota_backend_bytes{scope="demo",instance="a:2381"}', values: 100x20}
+  promql_expr_test:
+  - expr: count by (alertname, scope) (ALERTS{alertstate="firing"})
+    eval_time: 5m
+    exp_samples: []
+  - expr: count by (alertname, scope) (ALERTS{alertstate="firing"})
+    eval_time: 15m
+    exp_samples:
+    - {labels: '{alertname="EtcdNoLeader",scope="demo"}', value: 1}
+    - {labels: '{alertname="EtcdElections",scope="demo"}', value: 1}
+    - {labels: '{alertname="EtcdSlowDisk",scope="demo"}', value: 1}
+    - {labels: '{alertname="EtcdNearQuota",scope="demo"}', value: 1}

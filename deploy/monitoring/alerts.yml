@@ -1,8 +1,12 @@
 # Alert rules for Prometheus. Thresholds are for the default settings; change those of lag to your needs.
-# alerts-test.yml has their tests.
 groups:
 - name: garden-agent
   rules:
+  - record: garden:removed
+    # Prometheus keeps the last list of targets from an agent that is gone. Only the running agents know what is left.
+    expr: >-
+      up{discovered_by="garden-agent"} and on (scope) garden_target
+      unless on (scope, instance) label_replace(garden_target, "instance", "$1", "target", "(.+)")
   - alert: PostgresNoLeader
     # A member whose PostgreSQL is down still reports the role that it had.
     expr: sum by (scope) ((patroni_primary + patroni_standby_leader) * patroni_postgres_running) < 1
@@ -29,12 +33,22 @@ groups:
       summary: "no member holds the leader lock of {{ $labels.scope }}"
       runbook: docs/how-to/alerts.md#postgresclusterunlocked
   - alert: AgentDown
-    expr: up{job="patroni"} == 0
+    expr: up{job="patroni"} == 0 unless garden:removed
     for: 1m
     labels: {severity: critical}
     annotations:
       summary: "the agent on {{ $labels.instance }} does not answer"
       runbook: docs/how-to/alerts.md#agentdown
+  - alert: AgentNotScraped
+    expr: >-
+      max by (scope, instance) (label_replace(garden_target{discovered_by="garden-agent", service="patroni"}, "instance", "$1", "target", "(.+)"))
+      unless on (scope, instance) up
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "Prometheus has not discovered the agent on {{ $labels.instance }}"
+      description: "Run gardenctl monitoring again."
+      runbook: docs/how-to/alerts.md#agentnotscraped
   - alert: PostgresDown
     expr: patroni_postgres_running == 0
     for: 2m
@@ -255,3 +269,25 @@ groups:
     annotations:
       summary: "WAL that cannot be archived fills the disk of {{ $labels.name }} in {{ $value | humanizeDuration }}"
       runbook: docs/how-to/alerts.md#walfillsdisk
+  # Each agent runs doctor every two minutes, and a result counts for nine at most. So one run alone raises no alert.
+  - alert: DoctorFails
+    expr: max by (scope, check) (garden_doctor_findings{level="fail"}) > 0
+    for: 10m
+    labels: {severity: critical}
+    annotations:
+      summary: "{{ $labels.scope }} fails the check '{{ $labels.check }}' of gardenctl doctor"
+      runbook: docs/how-to/alerts.md#doctorfails
+  - alert: DoctorWarns
+    expr: max by (scope, check) (garden_doctor_findings{level!="fail"}) > 0
+    for: 1h
+    labels: {severity: warning}
+    annotations:
+      summary: "the check '{{ $labels.check }}' of gardenctl doctor warns about {{ $labels.scope }}, or is incomplete"
+      runbook: docs/how-to/alerts.md#doctorwarns
+  - alert: DoctorDoesNotRun
+    expr: garden_doctor_age_seconds > 600
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.name }} has not completed the checks of doctor for {{ $value | humanizeDuration }}"
+      runbook: docs/how-to/alerts.md#doctordoesnotrun

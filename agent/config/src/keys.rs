@@ -485,7 +485,8 @@ mod tests {
                 "backup",
                 "compact_etcd",
                 "pid_namespace",
-                "bootstrap_exit_status"
+                "bootstrap_exit_status",
+                "doctor_interval"
             ]
         );
         assert!(of("restapi").contains(&"authentication"));

@@ -40,6 +40,13 @@ mod sites;
 pub use output::{console, moment};
 pub use reports::timeline;
 
+/// The checks of `doctor`, for the agent's metrics.
+pub mod unattended {
+    pub use crate::access::session::Unattended;
+    pub use crate::doctor::ACCESS_TO_ETCD;
+    pub use crate::doctor::unattended::findings;
+}
+
 use access::session::Session;
 use actions::{handover, member_actions, pause, remove};
 use args::{Cli, Command};
@@ -210,6 +217,7 @@ async fn run(cli: Cli) -> CtlResult<()> {
         Command::Lost(args) => lost::lost(session, args).await,
         Command::Explain(args) => explain::explain(session, args).await,
         Command::Doctor(args) => doctor::doctor(session, args).await,
+        Command::Monitoring(args) => reports::monitoring::monitoring(session, args).await,
         // These commands were handled above, because they need no configuration.
         Command::Completion(_) | Command::Man(_) => Ok(()),
     }

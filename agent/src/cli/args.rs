@@ -67,6 +67,8 @@ pub enum Invocation {
     FetchWal(crate::postgres::fetch_wal::Args),
     /// Archive a WAL file for PostgreSQL.
     ArchivePush(crate::repository::gate::Args),
+    /// Run the checks of `doctor` for the agent.
+    Checkup(crate::checkup::child::Args),
     /// Create a staging cluster.
     Staging(Box<super::clone::Args>),
     /// Recover a backup into a directory.
@@ -141,6 +143,9 @@ enum Command {
     /// The archive_command of garden.backup (started by PostgreSQL)
     #[command(hide = true)]
     ArchivePush(crate::repository::gate::Args),
+    /// One run of doctor for the metrics (started by the agent)
+    #[command(hide = true)]
+    Checkup(crate::checkup::child::Args),
     /// Create a staging cluster from the backups of another cluster, and run its agent
     Clone(Box<super::clone::Args>),
     /// Recover a backup into a directory, without a cluster or etcd
@@ -170,6 +175,7 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Invocation
         Some(Command::Guardian { arguments }) => return Ok(Invocation::Guardian(arguments)),
         Some(Command::FetchWal(args)) => return Ok(Invocation::FetchWal(args)),
         Some(Command::ArchivePush(args)) => return Ok(Invocation::ArchivePush(args)),
+        Some(Command::Checkup(args)) => return Ok(Invocation::Checkup(args)),
         Some(Command::Clone(args)) => return Ok(Invocation::Staging(args)),
         Some(Command::Recover(args)) => return Ok(Invocation::Recover(args)),
         Some(Command::Replay { file }) => return Ok(Invocation::Replay(file)),

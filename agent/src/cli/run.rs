@@ -43,6 +43,10 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         }
         Invocation::FetchWal(args) => crate::postgres::fetch_wal::main(&args),
         Invocation::ArchivePush(args) => crate::repository::gate::main(&args),
+        Invocation::Checkup(args) => match crate::checkup::child::main(&args) {
+            Ok(()) => Exit::Success.into(),
+            Err(err) => failure(&*err),
+        },
         Invocation::Staging(args) => match super::clone::main(&args) {
             Ok(()) => Exit::Success.into(),
             Err(err) => failure(&*err),

@@ -88,6 +88,7 @@ pub(super) async fn stay_parked(loader: Loader, first: Meaning) -> Result<Ending
         loader: Some(loader),
         parked: true,
         backup: Default::default(),
+        checkup: Default::default(),
         requests,
         etcd: Arc::new(EtcdClient::open(
             &config.etcd,

@@ -32,6 +32,7 @@ impl Member {
             postgres: self.context.clone(),
             loader: Some(self.loader.clone()),
             backup,
+            checkup: crate::checkup::spawn(self.loader.clone(), self.config.subscribe()),
         }
     }
 

@@ -111,6 +111,14 @@ impl Answer {
         }
     }
 
+    /// The body of a successful JSON response.
+    pub(super) fn document(&self) -> Option<serde_json::Value> {
+        match &self.shape {
+            Shape::Json(text) if self.code == 200 => serde_json::from_str(text).ok(),
+            _ => None,
+        }
+    }
+
     /// Adds a header.
     pub(super) fn with(mut self, name: &'static str, value: impl ToString) -> Self {
         self.headers.push((name, value.to_string()));

@@ -37,11 +37,13 @@ mod openapi;
 mod procedure;
 mod profile;
 mod read;
+mod recent;
 mod report;
 mod routes;
 mod shared;
 mod sockets;
 mod store;
+mod targets;
 mod ui;
 
 pub use listen::{RestError, RestHandle, serve};
@@ -80,6 +82,8 @@ pub struct RestState {
     pub postgres: PgContext,
     /// The state of backups, and the way to request one.
     pub backup: crate::backup::Handle,
+    /// The findings of `doctor`, for the metrics.
+    pub checkup: crate::checkup::Handle,
 }
 
 /// Where the HA loop sends the status code and the text of its answer.

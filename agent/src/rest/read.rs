@@ -163,6 +163,12 @@ pub(super) async fn metrics(State(shared): State<Arc<Shared>>, Now(published): N
     let mut page = metrics_of::page(&published, listed, lost, clock::now());
     let backups = shared.state.backup.state();
     page.push_str(&metrics_of::backups(&published, &backups, clock::wall()));
+    if let Some(checkup) = shared.state.checkup.scrape(&shared.config()) {
+        page.push_str(&metrics_of::doctor::series(&published, &checkup));
+    }
+    if let Some(targets) = super::targets::known(&shared) {
+        page.push_str(&metrics_of::targets::series(&published, &targets));
+    }
     Answer::plain(page)
 }
 

@@ -7,8 +7,8 @@ use super::extract::{BODY_BYTES_MAX, Parameters};
 use super::report;
 use super::shared::Shared;
 use super::{
-    archive, backup, config, copy, handover, heartbeats, jobs, logins, lost, maintenance, openapi,
-    procedure, profile, read, ui,
+    archive, backup, config, copy, handover, heartbeats, jobs, lost, maintenance, openapi,
+    procedure, profile, read, recent, targets, ui,
 };
 use axum::Router;
 use axum::extract::{DefaultBodyLimit, Extension, State};
@@ -80,13 +80,14 @@ pub(super) fn router(shared: Arc<Shared>) -> Router {
         .on(operation("GET", "history", Open, NoBody, &[200, 503], "One line for each finished timeline."), read::history)
         .on(operation("GET", "config", Open, NoBody, &[200, 502, 503], "The dynamic configuration. Its free text is hidden from callers who may not change it."), read::config)
         .on(operation("GET", "metrics", Open, NoBody, &[200], "Metrics for Prometheus."), read::metrics)
+        .on(operation("GET", "garden/targets", Open, NoBody, &[200, 503], "The agents, etcd servers and HAProxies of this cluster, for Prometheus' HTTP service discovery."), targets::show)
         .on(operation("GET", "failsafe", Open, NoBody, &[200, 502], "The members that must all agree before a primary continues without etcd."), read::failsafe)
         .on(operation("GET", "garden", Open, NoBody, &[200], "The last decision of this member, and its reason."), report::garden)
         .on(operation("GET", "garden/ui", Open, NoBody, &[200], "The status page of the cluster, for a browser."), move |state| ui::show(state, cache))
         .on(operation("GET", "garden/records", Open, NoBody, &[200, 503], "The records of the cluster as this member last read them from etcd."), read::records)
         .on(operation("GET", "garden/journal", Open, NoBody, &[200, 400], "The latest decisions as JSON lines, at most `limit` of them."), read::journal)
-        .on(operation("GET", "garden/logins", Checked, NoBody, &[200, 401, 403, 503], "Tests whether this member can log in to PostgreSQL on all members, as a failover needs it."), logins::logins)
-        .on(operation("GET", "garden/restart", Checked, NoBody, &[200, 400, 401, 403], "Whether PostgreSQL has loaded the configuration up to `revision` of etcd, and whether it would start again."), maintenance::outlook)
+        .on(operation("GET", "garden/logins", Checked, NoBody, &[200, 401, 403, 503], "Tests whether this member can log in to PostgreSQL on all members, as a failover needs it. With `max_age`, the result may be that many seconds old."), recent::logins)
+        .on(operation("GET", "garden/restart", Checked, NoBody, &[200, 400, 401, 403], "Whether PostgreSQL has loaded the configuration up to `revision` of etcd, and whether it would start again. With `max_age`, the result may be that many seconds old."), recent::outlook)
         .on(operation("POST", "garden/drain", Checked, Mandatory, &[200, 400, 401, 403, 411], "Treat this standby for `seconds`, at most 60, as if it had the tag noloadbalance."), maintenance::drain)
         .on(operation("POST", "garden/checkpoint", Checked, NoBody, &[200, 401, 403, 503], "Run CHECKPOINT, and respond when it has ended."), maintenance::checkpoint)
         .on(operation("POST", "garden/analyze", Checked, NoBody, &[200, 401, 403, 503], "Run ANALYZE in all databases, and respond when it has ended."), maintenance::analyze)

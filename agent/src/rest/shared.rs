@@ -3,9 +3,11 @@
 use super::access::Allowlist;
 use super::lost_commits::Covers;
 use super::maintenance::Maintenance;
+use super::recent::Recent;
 use super::{RestRequest, RestState, heartbeats};
 use crate::clock;
 use garden_config::AgentConfig;
+use garden_report::metrics::targets::Roster;
 use garden_report::rest::Published;
 use proto::dcs::{ClusterView, FailsafeRecord};
 use proto::time::MonoTime;
@@ -45,6 +47,10 @@ pub(super) struct Shared {
     pub(super) copies: crate::copy::Copies,
     /// Which failovers synchronous replication protected, for the metric `garden_lost_commits`.
     pub(super) covers: Covers,
+    /// The last responses of the costly checks.
+    pub(super) recent: Recent,
+    /// The members that Prometheus should scrape.
+    pub(super) roster: std::sync::Mutex<Roster>,
 }
 
 /// The result of the login checks.
@@ -68,6 +74,8 @@ impl Shared {
             procedure: tokio::sync::Mutex::new(Some(Default::default())),
             copies: Default::default(),
             covers: Covers::default(),
+            recent: Recent::default(),
+            roster: Default::default(),
         }
     }
 

@@ -8,6 +8,7 @@ use proto::dcs::{Snapshot, Txn};
 use proto::ids::MemberName;
 use std::collections::BTreeMap;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A boxed future, so that [`Store`] can be a trait object.
@@ -31,6 +32,11 @@ pub trait Store: Send + Sync {
         BTreeMap::new()
     }
 
+    /// The client URLs of etcd's servers, as far as they are known.
+    fn servers(&self) -> Vec<Arc<str>> {
+        Vec::new()
+    }
+
     /// Receives the leader's heartbeats and responds as `me`, until the connection closes.
     fn listen<'a>(&'a self, _me: &'a MemberName, _stream: Box<dyn Stream>) -> StoreFuture<'a, ()> {
         Box::pin(async {})
@@ -52,6 +58,10 @@ impl Store for Etcd {
 
     fn refusing_members(&self) -> BTreeMap<MemberName, String> {
         Self::refusing_members(self)
+    }
+
+    fn servers(&self) -> Vec<Arc<str>> {
+        self.client().endpoints().directory.servers()
     }
 
     fn listen<'a>(&'a self, me: &'a MemberName, stream: Box<dyn Stream>) -> StoreFuture<'a, ()> {

@@ -23,10 +23,12 @@ scrape_configs:
 - job_name: etcd
   static_configs:
   - targets: [etcd-1:2381, etcd-2:2381, etcd-3:2381]
+    labels: {scope: gardenos}
 
 - job_name: haproxy
   static_configs:
   - targets: [haproxy:8404]
+    labels: {scope: gardenos}
 
 - job_name: gateway
   static_configs:

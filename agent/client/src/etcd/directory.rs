@@ -33,6 +33,8 @@ struct List {
     from_dns: bool,
     /// The configured endpoints, and the addresses that etcd advertises.
     urls: Vec<Arc<str>>,
+    /// The addresses that etcd advertises; empty until it has listed them.
+    advertised: Vec<Arc<str>>,
     /// Incremented whenever `urls` changes.
     generation: u64,
 }
@@ -62,6 +64,7 @@ impl Directory {
                 urls: configured.clone(),
                 configured,
                 from_dns: false,
+                advertised: Vec::new(),
                 generation: 1,
             }),
             srv,
@@ -86,6 +89,15 @@ impl Directory {
     /// The endpoints in the configuration, or in DNS.
     pub fn configured(&self) -> Vec<Arc<str>> {
         self.list().configured.clone()
+    }
+
+    /// The addresses of etcd's servers: those that it has advertised last, or else the configured ones.
+    pub fn servers(&self) -> Vec<Arc<str>> {
+        let list = self.list();
+        match list.advertised.is_empty() {
+            true => list.configured.clone(),
+            false => list.advertised.clone(),
+        }
     }
 
     /// Whether a DNS lookup is needed: until DNS has returned servers, and again when no server responds (`silent`).
@@ -122,6 +134,7 @@ impl Directory {
             "http://"
         };
         advertised.retain(|url| url.starts_with(scheme));
+        known.advertised = advertised.iter().map(|url| url.as_str().into()).collect();
         fastrand::shuffle(&mut advertised);
         let mut list: Vec<Arc<str>> = Vec::new();
         let advertised = advertised.iter();

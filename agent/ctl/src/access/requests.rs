@@ -8,7 +8,7 @@ use crate::args::Group;
 use crate::error::{Stranger, chain};
 use crate::output::console;
 use garden_client::etcd::EtcdClient;
-use garden_client::http::{HttpError, HttpResponse, sibling_url};
+use garden_client::http::{HttpError, HttpResponse};
 use garden_report::overview::NoReport;
 use garden_report::rest::MemberReport;
 use garden_report::rest::live::{self, Answer};
@@ -226,7 +226,7 @@ impl Session {
     ) -> Answers {
         let mut questions = JoinSet::new();
         for (name, url) in urls {
-            let url = endpoint.map_or_else(|| Ok(url.clone()), |path| sibling_url(url, path));
+            let url = endpoint.map_or_else(|| Ok(url.clone()), |path| self.url(url, path));
             let (client, name) = (self.http().clone(), name.clone());
             questions.spawn(async move {
                 let answer = match url {

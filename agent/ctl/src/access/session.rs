@@ -55,6 +55,20 @@ const AGENT_FILES: [&str; 4] = [
     "/etc/patroni.yml",
 ];
 
+/// The routes whose checks log in to PostgreSQL or run programs.
+const COSTLY: [&str; 3] = ["garden/logins", "garden/profile", "garden/restart"];
+
+/// How the checks that an agent repeats all day spare the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::Args)]
+pub struct Unattended {
+    /// The results of the members' costly checks may be this many seconds old
+    #[arg(long)]
+    pub max_age: u64,
+    /// Try to read etcd without credentials. Otherwise etcd is known to refuse that
+    #[arg(long)]
+    pub probe_etcd: bool,
+}
+
 /// Configuration and clients of one run.
 pub struct Session {
     config: ControlConfig,
@@ -63,6 +77,7 @@ pub struct Session {
     own_agent: Option<String>,
     /// The cluster that was opened last. Only commands that change nothing open several.
     subject: Mutex<ClusterIdentity>,
+    unattended: Option<Unattended>,
 }
 
 impl Session {
@@ -102,7 +117,38 @@ impl Session {
             own_agent: own_agent(local.doc()),
             local,
             config,
+            unattended: None,
         })
+    }
+
+    /// A session for an agent's own checks. It reaches the members as the agent does.
+    pub fn of_agent(local: LocalConfig, unattended: Unattended) -> CtlResult<Self> {
+        let (config, _) = local.control()?;
+        Ok(Self {
+            http: HttpClient::new(&HttpOptions::between_agents(&config.ctl))?,
+            subject: Mutex::default(),
+            own_agent: own_agent(local.doc()),
+            local,
+            config,
+            unattended: Some(unattended),
+        })
+    }
+
+    /// Whether `doctor` tries to read etcd without credentials.
+    pub fn probes_etcd(&self) -> bool {
+        self.unattended.is_none_or(|options| options.probe_etcd)
+    }
+
+    /// The URL of a route of the agent at `api_url`. An unattended session accepts a recent result of a costly route.
+    pub fn url(&self, api_url: &str, endpoint: &str) -> Result<String, HttpError> {
+        let (path, query) = endpoint.split_once('?').unwrap_or((endpoint, ""));
+        let Some(options) = self.unattended.filter(|_| COSTLY.contains(&path)) else {
+            return sibling_url(api_url, endpoint);
+        };
+        let mut pairs = vec![format!("max_age={}", options.max_age)];
+        let others = query.split_terminator('&').map(str::to_owned);
+        pairs.extend(others.filter(|pair| !pair.starts_with("max_age=")));
+        sibling_url(api_url, &format!("{path}?{}", pairs.join("&")))
     }
 
     /// Warnings about the configuration file. Only `doctor` shows them.
@@ -266,7 +312,8 @@ impl Session {
     }
 
     fn keep_contacts(&self, cluster: &Cluster) {
-        if let Some(file) = contacts::file() {
+        // An agent's home may be its data directory.
+        if let Some(file) = contacts::file().filter(|_| self.unattended.is_none()) {
             let name = self.contact_name(&cluster.scope);
             contacts::keep(&file, &name, &cluster.contacts());
         }
@@ -284,7 +331,7 @@ impl Session {
     ) -> Result<HttpResponse, HttpError> {
         let api_url = record.api_url.as_deref().unwrap_or_default();
         let url = match endpoint {
-            Some(endpoint) => sibling_url(api_url, endpoint)?,
+            Some(endpoint) => self.url(api_url, endpoint)?,
             None => api_url.to_owned(),
         };
         // A request whose response was lost may have been executed, so only idempotent methods are repeated.

@@ -3,12 +3,14 @@
 mod backup;
 mod commands;
 mod maintenance;
+mod monitoring;
 mod procedures;
 mod sites;
 
 pub use backup::*;
 pub use commands::*;
 pub use maintenance::*;
+pub use monitoring::*;
 pub use procedures::*;
 pub use sites::*;
 
@@ -176,6 +178,11 @@ pub enum Command {
         after_help = "Examples:\n  gardenctl doctor\n  gardenctl doctor --all\n  gardenctl doctor --commits"
     )]
     Doctor(Doctor),
+    /// Print the scrape configuration and the alert rules of Prometheus for a cluster
+    #[command(
+        after_help = "Examples:\n  gardenctl monitoring\n  gardenctl monitoring --directory monitoring"
+    )]
+    Monitoring(Monitoring),
     /// Print the completion script of a shell
     #[command(
         after_help = "Example:\n  gardenctl completion bash > /etc/bash_completion.d/gardenctl"

@@ -11,6 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::task::JoinSet;
 
+/// The name of the check that tries to read etcd without credentials.
+pub const ACCESS_TO_ETCD: &str = "access to etcd";
+
 /// Timeout of the read without credentials.
 const LIMIT: Duration = Duration::from_secs(1);
 
@@ -76,7 +79,7 @@ async fn reachable_by_others(url: &str) -> Option<bool> {
 /// Reports an etcd without authentication. Whoever can write `/config` can run commands on the members, for example
 /// with `archive_command`.
 pub fn etcd(patient: &Patient<'_>, notes: &mut Notes) {
-    const CHECK: &str = "access to etcd";
+    const CHECK: &str = ACCESS_TO_ETCD;
     let with = |wanted: Access| {
         let found = patient
             .open_etcd

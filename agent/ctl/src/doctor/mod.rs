@@ -27,13 +27,16 @@ mod replication;
 mod sites;
 mod store;
 mod successors;
+pub mod unattended;
 mod versions;
+
+pub use exposure::ACCESS_TO_ETCD;
 
 use crate::access::cluster::Cluster;
 use crate::access::records::Records;
 use crate::access::requests::no_report;
 use crate::access::session::{QUESTION_LIMIT, Session};
-use crate::args::{Doctor, Format};
+use crate::args::{Doctor, Format, Group};
 use crate::error::{CtlError, CtlResult};
 use crate::output::table::{Column, Empty, Sheet};
 use crate::output::terminal::{Screen, Tone};
@@ -199,14 +202,21 @@ impl Patient<'_> {
     }
 }
 
-/// `doctor`.
-pub async fn doctor(session: &Session, args: Doctor) -> CtlResult<()> {
-    let look = || session.look_or(args.cluster_name.as_deref(), args.group);
+fn has(findings: &[Finding], level: Level) -> bool {
+    findings.iter().any(|one| one.level == level)
+}
+
+/// All findings, for the command and for the metrics.
+async fn diagnose(
+    session: &Session,
+    named: Option<&str>,
+    group: Group,
+) -> CtlResult<(Cluster, Vec<Finding>)> {
+    let look = || session.look_or(named, group);
     let mut cluster = look().await?;
     let mut findings = examine(session, &mut cluster).await?;
     // Repeat the checks if the leader changed while they ran. An unresponsive member delays them
     // long enough for a failover to complete. One slow response must not fail a healthy cluster either.
-    let has = |findings: &[Finding], level| findings.iter().any(|one| one.level == level);
     let is_unclear = has(&findings, Level::Unchecked) && !has(&findings, Level::Fail);
     if is_unclear || has_another_leader(&cluster).await {
         cluster = look().await?;
@@ -215,6 +225,12 @@ pub async fn doctor(session: &Session, args: Doctor) -> CtlResult<()> {
     findings.extend(copies::findings(session, &cluster).await);
     let failures = versions::next_start(session, &cluster).await;
     members::add_start_failures(&mut findings, failures);
+    Ok((cluster, findings))
+}
+
+/// `doctor`.
+pub async fn doctor(session: &Session, args: Doctor) -> CtlResult<()> {
+    let (cluster, findings) = diagnose(session, args.cluster_name.as_deref(), args.group).await?;
     let failed = has(&findings, Level::Fail) || has(&findings, Level::Unchecked);
     match args.format {
         Format::Pretty => print(&cluster, findings, args.all),
@@ -296,7 +312,10 @@ async fn examine(session: &Session, cluster: &mut Cluster) -> CtlResult<Vec<Find
     let config = session.config();
     let etcd = async {
         let store = Store::ask(cluster).await;
-        let open = exposure::open_addresses(config, cluster, &store.servers).await;
+        let open = match session.probes_etcd() {
+            true => exposure::open_addresses(config, cluster, &store.servers).await,
+            false => Vec::new(),
+        };
         (store, open)
     };
     let ((agents, served), of_etcd, (store, open_etcd), record_renewed, backups) = tokio::join!(

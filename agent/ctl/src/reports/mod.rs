@@ -3,4 +3,5 @@
 pub mod explain;
 pub mod lost;
 pub mod members;
+pub mod monitoring;
 pub mod timeline;

@@ -74,6 +74,8 @@ fn all_series() -> String {
         ..Default::default()
     };
     page + &garden_report::metrics::backups(&published, &state, to)
+        + &garden_report::metrics::doctor::series(&published, &Default::default())
+        + &garden_report::metrics::targets::series(&published, &Default::default())
 }
 
 #[test]
@@ -243,7 +245,7 @@ fn dashboards_and_alerts_use_series_that_exist() {
         let text = read(&file);
         let word = |c: char| !(c.is_ascii_alphanumeric() || c == '_');
         for name in text.split(word) {
-            let series = ["patroni_", "garden_agent_", "garden_backup_"]
+            let series = ["patroni_", "garden_"]
                 .iter()
                 .any(|prefix| name.starts_with(prefix));
             if series && !known.contains(name) {

@@ -233,6 +233,7 @@ impl Server {
         let handle = serve(RestState {
             parked: false,
             backup: Default::default(),
+            checkup: Default::default(),
             published: published_rx,
             loader: None,
             requests: requests_tx,

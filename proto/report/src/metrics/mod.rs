@@ -3,6 +3,8 @@
 
 mod alerting;
 mod backups;
+pub mod doctor;
+pub mod targets;
 
 pub use backups::backups;
 
@@ -278,7 +280,7 @@ fn cluster_part(page: &mut Page, published: &Published, failsafe_member: bool) {
     );
     page.gauge(
         "patroni_dcs_last_seen",
-        "When etcd was last read completely, in seconds since 1970.",
+        "When this member's copy of the keys in etcd was last confirmed as current, in seconds since 1970.",
         published.dcs_last_seen.0.div_euclid(1000),
     );
     page.flag(
@@ -330,7 +332,7 @@ fn own_part(page: &mut Page, published: &Published, now: MonoTime) {
     );
     page.flag(
         "garden_agent_held_back",
-        "1 while health checks for the primary answer 503 although this member is the leader.",
+        "1 while this leader fails the checks for the primary because recovered WAL has not reached the standbys, or because it can neither renew its lease nor commit.",
         published.unready.is_some(),
     );
     page.flag(

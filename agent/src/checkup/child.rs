@@ -1,0 +1,67 @@
+//! `garden-agent checkup`: one run of the checks, which prints the number of findings as JSON.
+
+use crate::postgres::tool::{self, Tool};
+use garden_config::{Loader, Source, env};
+use garden_ctl::unattended::{self, Unattended};
+use garden_guardian::note::chain;
+use garden_report::metrics::doctor::Findings;
+use std::error::Error;
+use std::io::Write as _;
+use std::path::PathBuf;
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+
+/// The running program, also after a package has replaced its file.
+const PROGRAM: &str = "/proc/self/exe";
+
+/// The command line.
+#[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    options: Unattended,
+    /// The agent's configuration, unless it comes from variables
+    configfile: Option<PathBuf>,
+}
+
+/// Runs the checks in this process.
+///
+/// # Errors
+/// When the configuration cannot be read, or neither etcd nor a member responds.
+pub fn main(args: &Args) -> Result<(), Box<dyn Error>> {
+    let local = Loader::new(args.configfile.as_deref(), env::capture())?.load_any()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    let findings = runtime.block_on(unattended::findings(local, args.options));
+    // A DNS lookup may still hang.
+    runtime.shutdown_background();
+    let text = serde_json::to_string(&findings?)?;
+    Ok(writeln!(std::io::stdout(), "{text}")?)
+}
+
+/// Runs the checks in a child process, which is killed after `limit`.
+pub(super) async fn run(
+    source: &Source,
+    options: Unattended,
+    limit: Duration,
+) -> Result<Findings, String> {
+    let variables = env::capture().into_iter();
+    let mut tool = Tool::new(PROGRAM, ["checkup", "--max-age"])
+        .arg(options.max_age.to_string())
+        .envs(variables.map(|(name, value)| (name.into(), value.into())))
+        .limit(limit)
+        .dies_with_us();
+    if options.probe_etcd {
+        tool = tool.arg("--probe-etcd");
+    }
+    if let Source::File(path) | Source::Directory(path) = source {
+        tool = tool.arg("--").arg(path);
+    }
+    // Starting a program waits for the disk, and the runtime's only worker also serves the health checks.
+    let runtime = tokio::runtime::Handle::current();
+    let work = move || runtime.block_on(tool::succeed(tool, &CancellationToken::new()));
+    let ended = tokio::task::spawn_blocking(work).await;
+    let output = ended.map_err(|err| chain(&err))?;
+    let output = output.map_err(|err| chain(&err))?;
+    serde_json::from_slice(&output.stdout).map_err(|err| chain(&err))
+}
