@@ -22,6 +22,7 @@ jobs:
           - procedures
           - backups
           - sites
+          - monitoring
           - guarantees
           - guarantees --postgres 18 --etcd 3.5
           - patroni

@@ -59,7 +59,7 @@ impl Haproxy {
     ) -> Result<Self> {
         let config = dir.join("haproxy.cfg");
         std::fs::write(&config, render(members)).context("write haproxy.cfg")?;
-        let address = |port: u16| format!("127.0.0.1:{port}");
+        let address = crate::ports::address;
         let mut env = BTreeMap::from([
             ("GARDEN_WRITES".to_owned(), address(ports.writes)),
             ("GARDEN_READS".to_owned(), address(ports.reads)),

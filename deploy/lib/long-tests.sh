@@ -9,7 +9,7 @@ declare -A long_groups=(
 )
 long_groups[containers]="stack-hosts ${long_groups[stack-deployment]} stack-services stack-faults stack-operations packages package-pages debian-13"
 # shellcheck disable=SC2034,SC2206 # for that script; the groups are split on purpose
-long_parts=(models schedules ${long_groups[seeds]} drivers clusters guarantees procedures backups sites patroni pages upgrades
+long_parts=(models schedules ${long_groups[seeds]} drivers clusters guarantees procedures backups sites monitoring patroni pages upgrades
     ${long_groups[containers]} kubernetes openapi dependencies oldest-rust workflows)
 
 # The exit status of a part that cannot run on this machine.
@@ -82,7 +82,7 @@ long_drivers() { cargo nextest run --profile servers --locked --workspace --test
 
 # Also those of --full, since they have more rounds here.
 long_clusters() {
-    local others='^(guarantees|procedures|backups|sites|patroni|pages|emergencies|upgrade)::|::patroni::'
+    local others='^(guarantees|procedures|backups|sites|monitoring|patroni|pages|emergencies|upgrade)::|::patroni::'
     if [ "$(postgres_major "$GARDEN_POSTGRES")" -lt 17 ]; then
         say "skipped: the tests from_version_17_*, which need --postgres 17 or later"
         others+='|::from_version_17_'
@@ -113,6 +113,12 @@ long_backups() {
 }
 
 long_sites() { long_tests_of clusters 'test(/^sites::/)'; }
+
+long_monitoring() {
+    GARDEN_PROMETHEUS=$(prometheus_program prometheus) || return
+    export GARDEN_PROMETHEUS
+    long_tests_of clusters 'test(/^monitoring::/)'
+}
 
 long_patroni() {
     patroni_binaries || return

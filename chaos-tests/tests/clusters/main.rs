@@ -19,6 +19,7 @@ mod guarantees;
 mod large;
 mod log_phrases;
 mod lost;
+mod monitoring;
 mod networked;
 mod one_primary;
 mod pages;
