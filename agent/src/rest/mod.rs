@@ -19,6 +19,7 @@ mod answer;
 mod archive;
 mod backup;
 mod certificates;
+mod checkers;
 mod config;
 mod connections;
 mod conversation;

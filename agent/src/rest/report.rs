@@ -60,6 +60,7 @@ pub(super) async fn of_member(shared: &Shared, published: &Published) -> MemberR
         refused: published.refused.clone(),
         client_hold: hold.map(|entry| entry.record.clone()),
         refusing_members: Some(refusing).filter(|members| !members.is_empty()),
+        checked_by: Some(shared.checkers.report(now)),
         not_reloaded: shared.state.not_reloaded.borrow().clone(),
         local_settings: unless_empty(&config.overrides.local),
         overridden: unless_empty(&config.overrides.differing),

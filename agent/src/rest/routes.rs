@@ -5,7 +5,7 @@ use super::access::{self, Access, Gate};
 use super::answer::{self, Answer};
 use super::extract::{BODY_BYTES_MAX, Parameters};
 use super::report;
-use super::shared::Shared;
+use super::shared::{Caller, Shared};
 use super::{
     archive, backup, config, copy, handover, heartbeats, jobs, lost, maintenance, openapi,
     procedure, profile, read, recent, targets, ui,
@@ -197,8 +197,12 @@ async fn anything_else(
     uri: Uri,
     headers: HeaderMap,
     State(shared): State<Arc<Shared>>,
+    Extension(caller): Extension<Caller>,
     Parameters(query): Parameters,
 ) -> Answer {
+    if method == Method::OPTIONS && super::checkers::seeks_primary(uri.path()) {
+        shared.checkers.note(caller.address, crate::clock::now());
+    }
     if shared.state.parked {
         return procedure::parked();
     }

@@ -51,6 +51,8 @@ pub(super) struct Shared {
     pub(super) recent: Recent,
     /// The members that Prometheus should scrape.
     pub(super) roster: std::sync::Mutex<Roster>,
+    /// The proxies that check this member.
+    pub(super) checkers: super::checkers::Checkers,
 }
 
 /// The result of the login checks.
@@ -76,6 +78,7 @@ impl Shared {
             covers: Covers::default(),
             recent: Recent::default(),
             roster: Default::default(),
+            checkers: super::checkers::Checkers::new(clock::now()),
         }
     }
 

@@ -144,6 +144,7 @@ async fn examine(
 ) -> CtlResult<()> {
     if !args.now {
         refuse_last_stop(session, cluster).await?;
+        super::routes::refuse_unrouted(session, cluster, candidate).await?;
         session.add_profiles(cluster).await;
     }
     if !args.drop_logical_slots {
@@ -211,6 +212,7 @@ pub async fn failover(session: &Session, args: Failover) -> CtlResult<()> {
     if asynchronous && !force && !confirm(&question)? {
         return declined("Aborting failover");
     }
+    super::routes::warn_unrouted(&cluster, name);
     if may_lose_synchronous_commits(&cluster, name) {
         tracing::warn!(
             "this failover may lose the last commits, because another member may have WAL that {name} lacks"

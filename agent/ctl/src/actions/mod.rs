@@ -9,4 +9,5 @@ pub mod preferred;
 pub mod reinit_wait;
 pub mod remove;
 pub mod restarts;
+mod routes;
 pub mod select;

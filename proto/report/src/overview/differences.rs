@@ -69,6 +69,11 @@ pub fn if_it_led(facts: &Facts, name: &MemberName) -> Vec<Difference> {
             .flatten(),
     );
     found.extend(older_release(facts, facts, name));
+    let unchecked = super::proxies::lacking(facts, name).filter(|lack| lack.is_certain);
+    found.extend(unchecked.map(|lack| Difference {
+        kind: Kind::Defect,
+        text: format!("if {name} led, {}. {}", lack.effect, super::proxies::ADVICE),
+    }));
     found.sort();
     found
 }

@@ -11,6 +11,7 @@ pub mod forecast;
 pub mod local;
 mod planned;
 pub mod problems;
+pub mod proxies;
 pub mod receipt;
 pub mod silence;
 pub mod slots;

@@ -14,6 +14,16 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
+/// Who checks a member's health.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CheckedBy {
+    /// Their addresses.
+    pub addresses: Vec<String>,
+    /// The agent has run for long enough to have seen all of them.
+    pub complete: bool,
+}
+
 /// Defines the report from each field's description, name, type, types in JSON Schema, and possible values.
 macro_rules! report {
     ($(#[doc = $about:literal] $name:ident: $type:ty = $($json:literal)|+ $(in $values:expr)?,)+) => {
@@ -94,6 +104,8 @@ report! {
     client_hold: HoldRecord = "object",
     /// The members that refuse this leader's requests, each with its response.
     refusing_members: BTreeMap<MemberName, String> = "object",
+    /// The proxies that have lately sent this member a check for the primary with the method `OPTIONS`.
+    checked_by: CheckedBy = "object",
     /// Why the last reload of the configuration has failed.
     not_reloaded: String = "string",
     /// The dynamic settings that the member's file also sets.
