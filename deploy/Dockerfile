@@ -81,7 +81,8 @@ RUN if command -v cargo; then \
 FROM toolchain AS programs
 WORKDIR /src
 COPY deploy/prebuilt deploy/prebuilt
-COPY deploy/systemd/put-programs deploy/systemd/
+COPY deploy/systemd deploy/systemd
+COPY deploy/haproxy deploy/haproxy
 COPY deploy/monitoring deploy/monitoring
 COPY Cargo.toml Cargo.lock ./
 COPY proto proto

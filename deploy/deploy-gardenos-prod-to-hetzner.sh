@@ -193,7 +193,7 @@ start() {
         [ "$YES" = yes ] || confirmed "Stop the new stack on $host and make the old database writable?" || die "nothing was changed"
     else
         [ "$MODE" = recover ] || remember $local_options $old_options
-        [ "$BUILD" = no ] || send_files Cargo.toml Cargo.lock proto agent chaos-tests deploy/prebuilt deploy/systemd/put-programs
+        [ "$BUILD" = no ] || send_files Cargo.toml Cargo.lock proto agent chaos-tests deploy/prebuilt deploy/systemd deploy/haproxy
         [ -z "$secrets" ] || send secrets.tar <"$secrets"
         send_images
     fi

@@ -12,6 +12,7 @@
 //! | `reports`, `doctor`, `query` | diagnosis, and SQL |
 //! | `actions`, `keys` | single changes, through an agent or in etcd |
 //! | `backup` | requests for backups and trial restores, which the agents carry out |
+//! | [`proxy`] | HAProxy and PgBouncer on this host |
 //! | `roll`, `sites`, `procedure` | jobs with a plan: `roll`, `switchover-site`, `upgrade` and `restore` |
 //!
 //! Commands that show the state of the cluster work while either the agents or etcd are down. When an agent refuses a
@@ -32,6 +33,7 @@ pub mod manual;
 mod outcome;
 mod output;
 mod procedure;
+pub mod proxy;
 mod query;
 mod reports;
 mod roll;
@@ -171,6 +173,9 @@ async fn run(cli: Cli) -> CtlResult<()> {
     {
         return show::version(None, args.clone(), &own_version()).await;
     }
+    if let Command::FollowMembers(args) = cli.command {
+        return proxy::follow_members(args).await;
+    }
     let written = match &cli.command {
         Command::Completion(args) => Some(manual::complete(command(), args.shell)),
         Command::Man(args) => Some(manual::pages(command(), &args.directory)),
@@ -219,6 +224,6 @@ async fn run(cli: Cli) -> CtlResult<()> {
         Command::Doctor(args) => doctor::doctor(session, args).await,
         Command::Monitoring(args) => reports::monitoring::monitoring(session, args).await,
         // These commands were handled above, because they need no configuration.
-        Command::Completion(_) | Command::Man(_) => Ok(()),
+        Command::Completion(_) | Command::Man(_) | Command::FollowMembers(_) => Ok(()),
     }
 }

@@ -52,8 +52,8 @@ pub async fn findings(ctx: &PgContext) -> Findings {
 async fn of_console(ctx: &PgContext, pooler: &Pooler, state: &State) -> Vec<String> {
     let config = ctx.config();
     let login = &config.pooler_authentication;
-    let databases = pooler.databases.iter().filter_map(|name| {
-        let why = state.why_not(name)?;
+    let databases = state.names(pooler).into_iter().filter_map(|name| {
+        let why = state.why_not(&name)?;
         Some(format!("database {name} {why}; its clients are not held"))
     });
     let mut found: Vec<String> = databases.collect();

@@ -10,11 +10,19 @@ use crate::clock;
 use crate::postgres::PgContext;
 use garden_client::pooler::{self, Console, ConsoleError, Route, State};
 use garden_config::AgentConfig;
-use proto::config::Pooler;
+use proto::config::{EVERY_DATABASE, Pooler};
 use proto::core::seen::{DRAIN_LIMIT, PoolerOrder, PoolerReport};
 use proto::time::MonoTime;
 use std::time::Duration;
 use tokio::task::JoinSet;
+
+/// How long the primary may take to list its databases.
+const LISTING_LIMIT: Duration = Duration::from_secs(1);
+
+/// The databases that [`EVERY_DATABASE`] stands for. Each one prolongs the pause, so only the busiest 100 count.
+const DATABASES: &str = "SELECT datname::pg_catalog.text FROM pg_catalog.pg_database \
+    WHERE datallowconn AND NOT datistemplate AND datname <> 'pgbouncer' \
+    ORDER BY pg_catalog.pg_stat_get_db_numbackends(oid) DESC, datname LIMIT 100";
 
 /// Carries out the request on all poolers that it names, concurrently. Failures are part of the
 /// report.
@@ -60,7 +68,26 @@ async fn on_one(ctx: PgContext, pooler: Pooler, order: PoolerOrder) -> PoolerRep
     })
 }
 
+/// Replaces [`EVERY_DATABASE`] with the cluster's databases, so that the first client of an idle one waits, too. If
+/// PostgreSQL does not respond, those that PgBouncer lists are paused.
+async fn with_names(ctx: &PgContext, pooler: &Pooler) -> Pooler {
+    let mut named = pooler.clone();
+    let listing = async {
+        let client = crate::postgres::connect::superuser(ctx).await.ok()?;
+        let rows = client.query(DATABASES, &[]).await.ok()?;
+        let names = rows.iter().filter_map(|row| row.try_get(0).ok());
+        Some(names.collect::<Vec<String>>())
+    };
+    if pooler.databases == [EVERY_DATABASE]
+        && let Ok(Some(names)) = tokio::time::timeout(LISTING_LIMIT, listing).await
+    {
+        named.databases = names;
+    }
+    named
+}
+
 async fn survey(ctx: &PgContext, pooler: &Pooler) -> Result<PoolerReport, ConsoleError> {
+    let pooler = &with_names(ctx, pooler).await;
     let console = Console::open(&ctx.config().pooler_authentication, pooler).await?;
     let (mut usable, skipped) = State::read(&console, pooler).await?.pausable(pooler);
     let mut report = PoolerReport {

@@ -28,6 +28,7 @@ mod pause;
 mod placement;
 mod poolers;
 mod procedures;
+mod proxies;
 mod quiet_lease;
 mod relay;
 mod restore;

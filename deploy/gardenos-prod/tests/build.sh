@@ -15,7 +15,7 @@ rust_image() {
 # small_workspace DIR: the build script prints the limits of its control group, of version 2 or 1.
 small_workspace() {
     mkdir -p "$1"/{src,dependency/src}
-    (cd "$project" && cp -r --parents deploy/{Dockerfile,docker,monitoring,systemd/put-programs,gardenos-prod/{postgres,scripts}} "$1")
+    (cd "$project" && cp -r --parents deploy/{Dockerfile,docker,haproxy,monitoring,systemd,gardenos-prod/{postgres,scripts}} "$1")
     printf '[package]\nname = "garden-agent"\nedition = "2021"\n[dependencies]\ndependency.path = "dependency"\n[workspace]\n' >"$1/Cargo.toml"
     printf '[package]\nname = "dependency"\nedition = "2021"\n' >"$1/dependency/Cargo.toml"
     touch "$1"/{src/main.rs,dependency/src/lib.rs}

@@ -15,7 +15,7 @@ mod timing;
 
 pub use choices::{Choice, Choices, MODE_KEY, OwnChoices, STRICT_KEY, Unset, is_missing};
 pub use garden::{GardenConfig, NativeConfig};
-pub use poolers::{Pooler, host_and_port};
+pub use poolers::{EVERY_DATABASE, Pooler, host_and_port};
 pub use slots::{PermanentSlot, SlotMatcher};
 pub use standby::StandbyCluster;
 pub use tags::Tags;

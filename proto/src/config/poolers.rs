@@ -3,6 +3,9 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+/// In [`Pooler::databases`], this name stands for all databases.
+pub const EVERY_DATABASE: &str = "*";
+
 /// One PgBouncer, and the databases in it that point to this cluster's primary.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pooler {

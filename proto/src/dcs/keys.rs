@@ -38,6 +38,8 @@ pub enum Key {
     Hold,
     /// Not in Patroni: the members that have joined, for the defaults of synchronous commits.
     Joined,
+    /// Not in Patroni: the members that `gardenctl forget` has removed, for each HAProxy. No rule reads it.
+    Forgotten,
     /// Not in Patroni: the stage of `gardenctl upgrade` or `gardenctl restore`. No rule reads it.
     Procedure,
     /// Not in Patroni: the request with which those commands may check the members. No rule reads it.
@@ -65,6 +67,7 @@ impl fmt::Display for Key {
             Self::Record => f.write_str("record"),
             Self::Hold => f.write_str("hold"),
             Self::Joined => f.write_str("joined"),
+            Self::Forgotten => f.write_str("forgotten"),
             Self::Procedure => f.write_str("procedure"),
             Self::Rehearsal => f.write_str("rehearsal"),
             Self::Backup => f.write_str("backup"),
@@ -98,6 +101,7 @@ impl Key {
             "record" => Self::Record,
             "hold" => Self::Hold,
             "joined" => Self::Joined,
+            "forgotten" => Self::Forgotten,
             "procedure" => Self::Procedure,
             "rehearsal" => Self::Rehearsal,
             "backup" => Self::Backup,
@@ -176,6 +180,7 @@ mod tests {
             Key::Record,
             Key::Hold,
             Key::Joined,
+            Key::Forgotten,
             Key::Procedure,
             Key::Rehearsal,
             Key::Backup,

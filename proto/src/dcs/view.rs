@@ -153,6 +153,9 @@ pub struct ClusterView {
     /// `/joined`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub joined: Option<JoinedRecord>,
+    /// `/forgotten`: a stamp for each removed member, which grows with each `gardenctl forget`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub forgotten: BTreeMap<MemberName, u64>,
     /// `/record`: the leader lock if every member runs garden-agent.
     pub record: Option<RecordEntry>,
     /// The leader lock `/record` cannot be parsed. No member may lead until an operator has
@@ -252,6 +255,10 @@ impl ClusterView {
                 }
             },
             Key::Joined => self.joined = Some(JoinedRecord::parse(value, entry.modified)?),
+            Key::Forgotten => {
+                self.forgotten = serde_json::from_str(value)
+                    .map_err(|_| "expected an object with a number for each member")?;
+            }
             Key::Procedure => self.procedure = true,
             Key::Rehearsal | Key::Backup | Key::BackupToken => {}
             Key::Hold => self.hold = Some(HoldEntry::parse(value, entry.modified)?),

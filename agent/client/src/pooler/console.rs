@@ -3,7 +3,7 @@
 use crate::postgres::{self, ConnectError};
 use garden_config::Credentials;
 use garden_guardian::note::chain;
-use proto::config::{Pooler, host_and_port};
+use proto::config::{EVERY_DATABASE, Pooler, host_and_port};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -197,7 +197,7 @@ impl State {
     pub async fn read(console: &Console, pooler: &Pooler) -> Result<Self, ConsoleError> {
         let mut databases = console.query("SHOW DATABASES").await?;
         for name in &pooler.databases {
-            if databases.iter().all(|row| row.get("name") != name) {
+            if name != EVERY_DATABASE && databases.iter().all(|row| row.get("name") != name) {
                 databases.extend(console.unlisted(name).await?);
             }
         }
@@ -214,9 +214,20 @@ impl State {
         setting(&self.config, name)
     }
 
+    /// The pooler's databases. [`EVERY_DATABASE`] gives all that PgBouncer lists, which omits idle wildcard databases.
+    pub fn names(&self, pooler: &Pooler) -> Vec<String> {
+        if pooler.databases.iter().all(|name| name != EVERY_DATABASE) {
+            return pooler.databases.clone();
+        }
+        let listed = self.databases.iter().map(|row| row.get("name"));
+        let listed = listed.filter(|name| *name != "pgbouncer");
+        listed.map(str::to_owned).collect()
+    }
+
     /// The pooler with only those databases that can be paused, and a sentence about each of the others.
     pub fn pausable(&self, pooler: &Pooler) -> (Pooler, Vec<String>) {
         let (mut usable, mut skipped) = (pooler.clone(), Vec::new());
+        usable.databases = self.names(pooler);
         usable.databases.retain(|name| {
             let why = self.why_not(name);
             skipped.extend(why.map(|why| format!("{}: database {name} {why}", pooler.console)));

@@ -327,6 +327,21 @@ pub struct Version {
     pub group: Group,
 }
 
+/// `follow-members`.
+#[derive(Clone, Debug, Args)]
+pub struct FollowMembers {
+    /// HAProxy's configuration
+    #[arg(
+        long,
+        value_name = "PATH",
+        default_value = "/etc/garden-agent/haproxy.cfg"
+    )]
+    pub file: std::path::PathBuf,
+    /// The directory of HAProxy's files `pid` and `admin`
+    #[arg(long, value_name = "PATH", default_value = "/run/garden-haproxy")]
+    pub run_dir: std::path::PathBuf,
+}
+
 /// `forget`.
 #[derive(Clone, Debug, Args)]
 pub struct Forget {

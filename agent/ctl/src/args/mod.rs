@@ -143,6 +143,9 @@ pub enum Command {
     /// Remove a permanently lost member from the cluster, and drop its replication slot
     #[command(after_help = "Example:\n  gardenctl forget node3")]
     Forget(Forget),
+    /// Keep the servers of this host's HAProxy equal to the members; garden-follow.service runs it
+    #[command(after_help = "Example:\n  gardenctl follow-members")]
+    FollowMembers(FollowMembers),
     /// Delete everything that etcd holds about a cluster
     #[command(after_help = "Example:\n  gardenctl remove demo")]
     Remove(Remove),

@@ -10,6 +10,9 @@ use serde_json::{Map, Value, json};
 /// The port of a connection URL that names none.
 const DEFAULT_PORT: u16 = 5432;
 
+/// The field of `GET /cluster` with the value of `/forgotten`. It is absent until the first `gardenctl forget`.
+pub const FORGOTTEN: &str = "garden_forgotten";
+
 /// The response to `GET /cluster`. It is built from the keys in etcd alone, not from the live state of the members.
 pub fn cluster_document(
     view: &ClusterView,
@@ -30,6 +33,9 @@ pub fn cluster_document(
         doc.insert("scheduled_switchover".into(), Value::Object(scheduled));
     }
     doc.insert("scope".into(), json!(scope));
+    if !view.forgotten.is_empty() {
+        doc.insert(FORGOTTEN.into(), json!(view.forgotten));
+    }
     doc
 }
 

@@ -305,6 +305,7 @@ fn patch(agent: &mut Agent, suffix: &str, reader: &Reader) {
         Key::Sync => view.sync = fresh.sync.clone(),
         Key::Procedure | Key::Rehearsal | Key::Backup | Key::BackupToken => {}
         Key::Joined => view.joined = fresh.joined.clone(),
+        Key::Forgotten => view.forgotten = fresh.forgotten.clone(),
         Key::Hold => view.hold = fresh.hold.clone(),
         Key::Failsafe => view.failsafe = fresh.failsafe.clone(),
         Key::Record => {

@@ -186,6 +186,18 @@ pub fn missing(view: &ClusterView, config: &ClusterConfig) -> Vec<MemberName> {
 /// # Errors
 /// The reason for the refusal, as a message for the caller.
 pub fn forget(view: &ClusterView, name: &MemberName) -> Result<Txn, String> {
+    let txn = forget_if_known(view, name)?;
+    match txn.then.is_empty() {
+        true => Err(format!("the cluster knows no member {name}")),
+        false => Ok(txn),
+    }
+}
+
+/// As [`forget`], but an unknown member gives a transaction without writes.
+///
+/// # Errors
+/// When the member has its key, or the cluster has no leader.
+pub fn forget_if_known(view: &ClusterView, name: &MemberName) -> Result<Txn, String> {
     if view.members.contains_key(name) {
         let leads = (view.leader.as_ref()).is_some_and(|leader| leader.name == *name);
         let first = if leads { "switch over, " } else { "" };
@@ -212,9 +224,6 @@ pub fn forget(view: &ClusterView, name: &MemberName) -> Result<Txn, String> {
     }
     let (joined_as_read, put_joined) = super::defaults::joined::without(view, name).unzip();
     then.extend(put_joined);
-    if then.is_empty() {
-        return Err(format!("the cluster knows no member {name}"));
-    }
     let mut when = vec![
         Compare::Value(Key::Leader, leader.name.as_str().to_owned()),
         Compare::Absent(Key::Member(name.clone())),

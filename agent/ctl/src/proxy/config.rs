@@ -1,0 +1,273 @@
+//! `haproxy.cfg`: makes it from the shipped file, reads its servers, and replaces them.
+//!
+//! Several places in the file have one line for each server. Only these lines and the [`Notes`] are ever rewritten, so an
+//! owner's other changes stay.
+
+use super::server::{Server, label};
+use super::{HAPROXY_CFG, RUN_DIR};
+use proto::config::host_and_port;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+const SHIPPED: &str = include_str!("../../../../deploy/haproxy/haproxy.cfg");
+
+/// How the line with the [`Notes`] begins. A file without it belongs to its owner.
+const MARK: &str = "# follow-members: ";
+
+const EXPLANATION: &str = "# `gardenctl follow-members` rewrites the lines of the servers, and keeps all others. Delete the next line to stop it.";
+
+/// How a file from `install --haproxy-for` of version 0.5.0 begins.
+const INSTALLED: &str = "# Written by install --haproxy-for ";
+
+/// How many servers can be added before HAProxy needs a reload. At most 9: see [`SPARE`].
+const SPARES: u8 = 8;
+
+/// How the name of a spare server begins. One digit follows, so no member has such a name.
+pub(super) const SPARE: &str = "spare:";
+
+/// What the follower remembers in the file.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Notes {
+    /// The cluster. A server that responds for another one is not believed.
+    pub scope: Option<String>,
+    /// The servers that came back after a `forget`, each with the stamp of that `forget`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub returned: BTreeMap<String, u64>,
+}
+
+/// The part of the file that the follower owns.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct List {
+    pub notes: Notes,
+    /// The servers without the spare ones, ordered by name.
+    pub servers: Vec<Server>,
+}
+
+/// The places that have a line for each server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Place {
+    Primary,
+    Choice,
+    Writes,
+    /// `writes` in a file of version 0.5.0, which has no `sessions` and checks the members itself.
+    WritesWithoutSessions,
+    Sessions,
+    Reads,
+}
+
+impl Place {
+    fn line(self, name: &str, address: &str, rest_port: u16) -> String {
+        let is_up = format!("{{ srv_is_up(current_primary/{name}) }}");
+        let state = if is_spare(name) { " disabled" } else { "" };
+        match self {
+            Self::Primary | Self::WritesWithoutSessions | Self::Reads => {
+                format!("server {name} {address} check port {rest_port}{state}")
+            }
+            Self::Writes => format!("server {name} {address} check{state}"),
+            Self::Choice => format!("use-server {name} if one_primary {is_up}"),
+            Self::Sessions => {
+                format!("http-request return status 200 if {{ path /{name} }} {is_up}")
+            }
+        }
+    }
+
+    fn lines(self, servers: &[Server]) -> Vec<String> {
+        let real = |one: &Server| self.line(one.label(), &one.address(), one.rest_port());
+        // A disabled server is never contacted.
+        let spare = |number| self.line(&format!("{SPARE}{number}"), "127.0.0.1:1", 1);
+        let real = servers.iter().map(real);
+        real.chain((1..=SPARES).map(spare)).collect()
+    }
+}
+
+fn is_spare(label: &str) -> bool {
+    label.strip_prefix(SPARE).is_some_and(|n| n.len() == 1)
+}
+
+/// The words of a line, without its comment.
+fn words(line: &str) -> Vec<&str> {
+    let code = line.split('#').next().unwrap_or_default();
+    code.split_whitespace().collect()
+}
+
+fn has_sessions(text: &str) -> bool {
+    let mut lines = text.lines();
+    lines.any(|line| words(line) == ["frontend", "sessions"])
+}
+
+/// Each line, with its place if it is a line of a server.
+fn classified(text: &str) -> impl Iterator<Item = (&str, Option<Place>)> {
+    let (mut section, has_sessions) = ("", has_sessions(text));
+    text.lines().map(move |line| {
+        let place = match (section, words(line).as_slice()) {
+            (
+                _,
+                [
+                    "backend" | "frontend" | "listen" | "peers" | "ring",
+                    name,
+                    ..,
+                ],
+            ) => {
+                section = name;
+                None
+            }
+            ("current_primary", ["server", ..]) => Some(Place::Primary),
+            ("writes", ["use-server", ..]) => Some(Place::Choice),
+            ("writes", ["server", ..]) if has_sessions => Some(Place::Writes),
+            ("writes", ["server", ..]) => Some(Place::WritesWithoutSessions),
+            ("sessions", ["http-request", ..]) if line.contains("srv_is_up(") => {
+                Some(Place::Sessions)
+            }
+            ("reads", ["server", ..]) => Some(Place::Reads),
+            _ => None,
+        };
+        (line, place)
+    })
+}
+
+impl List {
+    /// Reads a file that the follower may change.
+    ///
+    /// # Errors
+    /// When the file is its owner's, or the owner has changed a server's line in a way that a rewrite would lose.
+    pub fn read(text: &str) -> Result<Self, String> {
+        let Some(notes) = text.lines().find_map(|line| line.strip_prefix(MARK)) else {
+            return Err("gardenctl has not written it".into());
+        };
+        let notes = serde_json::from_str(notes)
+            .map_err(|err| format!("its line `{}` is damaged: {err}", MARK.trim()))?;
+        let by_hand = |line: &str| format!("this line was changed by hand: {}", line.trim());
+        let mut servers = Vec::new();
+        for (line, _) in classified(text).filter(|(_, place)| *place == Some(Place::Primary)) {
+            match words(line).as_slice() {
+                [_, label, ..] if is_spare(label) => {}
+                [_, label, address, "check", "port", rest] => {
+                    let (address, rest) = (host_and_port(address), rest.parse().ok());
+                    let ((host, port), rest) = address.zip(rest).ok_or_else(|| by_hand(line))?;
+                    servers.push(Server::labelled(label, host, port, rest)?);
+                }
+                _ => return Err(by_hand(line)),
+            }
+        }
+        servers.sort();
+        let mut places = BTreeSet::new();
+        for (line, place) in classified(text) {
+            let Some(place) = place else { continue };
+            if !place.lines(&servers).contains(&words(line).join(" ")) {
+                return Err(by_hand(line));
+            }
+            places.insert(place);
+        }
+        if places.len() < if has_sessions(text) { 5 } else { 4 } {
+            return Err("one of its sections was renamed or has lost its servers".into());
+        }
+        Ok(Self { notes, servers })
+    }
+
+    /// `text` with these servers and notes.
+    pub fn write(&self, text: &str) -> String {
+        let (mut lines, mut done) = (Vec::new(), BTreeSet::new());
+        for (line, place) in classified(text) {
+            match place {
+                None if line.starts_with(MARK) => {
+                    lines.push(format!("{MARK}{}", serde_json::json!(self.notes)));
+                }
+                None => lines.push(line.to_owned()),
+                Some(place) if done.insert(place) => {
+                    let all = place.lines(&self.servers);
+                    lines.extend(all.iter().map(|line| format!("    {line}")));
+                }
+                Some(_) => {}
+            }
+        }
+        lines.join("\n") + "\n"
+    }
+}
+
+/// The configuration for these members: writes on port 5000, reads on 5001 and metrics on 7000, on all addresses.
+///
+/// With `ca_file`, a path without spaces, the checks use TLS. Without `scope`, the follower learns it from the members.
+pub fn haproxy_cfg(servers: &[Server], scope: Option<&str>, ca_file: Option<&str>) -> String {
+    let everywhere = match servers.iter().any(Server::is_ipv6) {
+        true => "::",
+        false => "*",
+    };
+    let mut lines = Vec::new();
+    for line in SHIPPED.lines().skip_while(|line| *line != "global") {
+        let about_nodes = ["GARDEN_NODE", ".connect_address"];
+        lines.push(match (words(line).as_slice(), ca_file) {
+            ([] | ["presetenv", ..], _) if about_nodes.iter().any(|w| line.contains(w)) => continue,
+            (["presetenv", ..], _) => line.replace("127.0.0.1", everywhere),
+            (["default-server", .., "shutdown-sessions"], Some(ca_file)) => {
+                format!("{line} check-ssl verify required ca-file {ca_file}")
+            }
+            // `inter` also limits the handshake, which takes longer than this on a busy host.
+            (_, Some(_)) => line
+                .replace("inter 350ms", "inter 1s")
+                .replace("connections after 0.4 s", "connections after about 1 s"),
+            (_, None) => line.to_owned(),
+        });
+    }
+    lines.push("    # Other hosts get only the metrics.".into());
+    lines.push("    http-request deny unless { path /metrics } || { src 127.0.0.0/8 ::1 }".into());
+    let mut list = List::default();
+    list.notes.scope = scope.map(str::to_owned);
+    list.servers = servers.to_vec();
+    list.servers.sort();
+    list.write(&equipped(&lines.join("\n"), Path::new(RUN_DIR)))
+}
+
+/// A file from version 0.5.0 with what the follower needs; `None` for any other file.
+pub(super) fn adopted(text: &str, run_dir: &Path) -> Option<String> {
+    let (_, rest) = text.strip_prefix(INSTALLED)?.split_once('\n')?;
+    Some(equipped(rest.trim_start(), run_dir))
+}
+
+/// Adds the mark, the admin socket and the metrics.
+fn equipped(text: &str, run_dir: &Path) -> String {
+    let mut lines = vec![EXPLANATION.into(), format!("{MARK}{{}}"), String::new()];
+    let metrics = SHIPPED
+        .lines()
+        .skip_while(|line| !line.contains("# Prometheus"));
+    for line in text.lines() {
+        lines.push(line.to_owned());
+        match words(line).as_slice() {
+            ["global"] => lines.extend([
+                "    # Here the follower gives a new member one of the spare servers. A reload would leave the".into(),
+                "    # sessions in a process that runs no checks.".into(),
+                format!("    stats socket {}/admin mode 600 level admin", run_dir.display()),
+            ]),
+            ["defaults"] => lines.extend([
+                "    # Start even if the name of a lost host no longer resolves.".into(),
+                "    default-server init-addr libc,none".into(),
+            ]),
+            ["stats", "uri", "/"] if !text.contains("prometheus-exporter") => {
+                lines.extend(metrics.clone().map(str::to_owned));
+            }
+            _ => {}
+        }
+    }
+    lines.join("\n") + "\n"
+}
+
+/// The host that this machine's HAProxy has for a member, if its file can be read.
+pub fn listed_host(name: &str) -> Option<String> {
+    let list = List::read(&std::fs::read_to_string(HAPROXY_CFG).ok()?).ok()?;
+    let server = list.servers.iter().find(|one| one.label() == label(name))?;
+    Some(server.host().to_owned())
+}
+
+/// The value of an option of the checks, such as `ca-file`; `None` if they do not use TLS.
+pub(super) fn tls_option<'t>(text: &'t str, option: &str) -> Option<&'t str> {
+    let mut lines = text.lines().map(words);
+    let line = lines.find(|line| line.contains(&"check-ssl"))?;
+    let mut from_option = line.into_iter().skip_while(|word| *word != option);
+    from_option.nth(1)
+}
+
+/// Whether the checks use TLS.
+pub(super) fn uses_tls(text: &str) -> bool {
+    text.lines().any(|line| words(line).contains(&"check-ssl"))
+}

@@ -1,0 +1,231 @@
+//! `follow-members`: the loop that keeps this host's HAProxy and PgBouncer current.
+
+use super::config::{self, List};
+use super::members::Members;
+use super::pgbouncer::pgbouncer_users;
+use super::processes::{self, OldWorkers};
+use super::running::{Running, Wanted, send};
+use super::server::Server;
+use crate::access::session::Session;
+use crate::args::{FollowMembers, Global};
+use crate::error::CtlResult;
+use crate::say;
+use futures_util::future::join_all;
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+/// The pause between two rounds.
+const EVERY: Duration = Duration::from_secs(2);
+
+/// How long HAProxy may take to check a file. It looks up each host name.
+const CHECK_LIMIT: Duration = Duration::from_secs(60);
+
+/// Runs until it is stopped. A problem is printed when it appears and when it ends.
+pub async fn follow_members(args: FollowMembers) -> CtlResult<()> {
+    let mut follower = Follower {
+        args,
+        old_workers: OldWorkers::default(),
+        reloaded_for: None,
+        passwords_of: None,
+    };
+    let mut known: Vec<String> = Vec::new();
+    loop {
+        let mut problems = Vec::new();
+        let steps = [follower.haproxy(&mut problems).await, follower.pgbouncer()];
+        problems.extend(steps.into_iter().filter_map(Result::err));
+        for problem in problems.iter().filter(|problem| !known.contains(problem)) {
+            say!("Problem: {problem}");
+        }
+        for problem in known.iter().filter(|problem| !problems.contains(problem)) {
+            say!("Resolved: {problem}");
+        }
+        known = problems;
+        tokio::time::sleep(EVERY).await;
+    }
+}
+
+struct Follower {
+    args: FollowMembers,
+    old_workers: OldWorkers,
+    /// The file of the last reload. A reload that has not helped is not repeated, because each leaves a process behind.
+    reloaded_for: Option<String>,
+    /// When the `patroni.yml` was written whose passwords PgBouncer has.
+    passwords_of: Option<SystemTime>,
+}
+
+impl Follower {
+    /// Brings the file up to date, and then the running HAProxy.
+    async fn haproxy(&mut self, problems: &mut Vec<String>) -> Result<(), String> {
+        let (file, run_dir) = (self.args.file.clone(), self.args.run_dir.clone());
+        let about_file = |why: String| format!("{} is left alone: {why}", file.display());
+        let found = fs::read_to_string(&file).map_err(|err| about_file(err.to_string()))?;
+        let adopted = config::adopted(&found, &run_dir);
+        let mut text = adopted.clone().unwrap_or_else(|| found.clone());
+        let before = List::read(&text).map_err(about_file)?;
+        let running = Running::read(&run_dir.join("admin")).await;
+        let primary = running.as_ref().ok().and_then(Running::primary);
+        if let Some(address) = primary {
+            self.old_workers.note(&run_dir, address.to_string()).await;
+        }
+        let answer = Members::of(&text)?.ask(&before, primary).await;
+        let (list, lacking) = answer.unwrap_or_else(|why| (before.clone(), vec![why]));
+        problems.extend(lacking);
+        if list != before || adopted.is_some() {
+            text = list.write(&text);
+            replace_checked(&file, &found, &text)
+                .await
+                .map_err(about_file)?;
+            let show = |one: &Server| format!("{}={}", one.label(), one.address());
+            let servers: Vec<String> = list.servers.iter().map(show).collect();
+            say!("{} has the servers {}", file.display(), servers.join(", "));
+        }
+        self.apply(&before, &list, text).await
+    }
+
+    /// Makes the running HAProxy use the servers of `list`, and checks the result.
+    async fn apply(&mut self, before: &List, list: &List, text: String) -> Result<(), String> {
+        let socket = self.args.run_dir.join("admin");
+        let wanted = join_all(list.servers.iter().map(|server| wanted(server, before))).await;
+        let running = match Running::read(&socket).await {
+            Ok(running) => running,
+            // It was started before its file had a socket.
+            Err(why) if !socket.exists() => return self.reload(text, why),
+            Err(why) => return Err(why),
+        };
+        let Some(lines) = running.changes(&wanted) else {
+            return self.reload(text, "HAProxy has no spare server left".into());
+        };
+        if lines.is_empty() {
+            return Ok(());
+        }
+        let mut responses = String::new();
+        for line in &lines {
+            responses += &send(&socket, line).await?;
+        }
+        let left = Running::read(&socket).await?.changes(&wanted);
+        if left.is_none_or(|left| !left.is_empty()) {
+            return Err(format!(
+                "HAProxy has not taken its servers: {}",
+                responses.trim()
+            ));
+        }
+        say!("The running HAProxy has these servers, too");
+        Ok(())
+    }
+
+    fn reload(&mut self, text: String, why: String) -> Result<(), String> {
+        let master = processes::master(&self.args.run_dir);
+        let Some(master) = master.filter(|_| self.reloaded_for.as_ref() != Some(&text)) else {
+            return Err(why);
+        };
+        processes::reload(master)?;
+        self.reloaded_for = Some(text);
+        say!("Reloaded HAProxy. {why}");
+        Ok(())
+    }
+
+    /// Copies changed passwords from `patroni.yml` to PgBouncer's file.
+    fn pgbouncer(&mut self) -> Result<(), String> {
+        let users = self.args.file.with_file_name("pgbouncer.users");
+        let source = self.args.file.with_file_name("patroni.yml");
+        let written = fs::metadata(&source).and_then(|file| file.modified()).ok();
+        if !users.exists() || written == self.passwords_of {
+            return Ok(());
+        }
+        let failed = |why: String| format!("{} is left alone: {why}", users.display());
+        let text = passwords(source).map_err(failed)?;
+        if fs::read_to_string(&users).ok().as_ref() != Some(&text) {
+            let staged = stage(&users, &text).and_then(|staged| commit(&staged, &users));
+            staged.map_err(|err| failed(err.to_string()))?;
+            processes::reload_pgbouncer(&self.args.run_dir)?;
+            say!("{} has the passwords of patroni.yml", users.display());
+        }
+        self.passwords_of = written;
+        Ok(())
+    }
+}
+
+async fn wanted<'s>(server: &'s Server, before: &List) -> Wanted<'s> {
+    let mut servers = before.servers.iter();
+    let moved = servers.find(|one| one.label() == server.label() && *one != server);
+    Wanted {
+        server,
+        addresses: server.resolve().await,
+        former: match moved {
+            Some(former) => former.resolve().await,
+            None => Vec::new(),
+        },
+    }
+}
+
+/// PgBouncer's `auth_file` for an agent's configuration.
+fn passwords(config_file: PathBuf) -> Result<String, String> {
+    let global = Global {
+        config_file: Some(config_file),
+        dcs_url: None,
+        insecure: false,
+    };
+    let session = Session::open(&global).map_err(|err| err.to_string())?;
+    let console = session.local().pooler_authentication();
+    let console = console.map_err(|err| err.to_string())?;
+    let logins = [&session.config().superuser, &console].map(|login| {
+        Some((
+            login.username.as_deref()?,
+            login.password.as_ref()?.reveal(),
+        ))
+    });
+    match logins {
+        [Some(superuser), Some(console)] => pgbouncer_users(&[superuser, console]),
+        _ => Err(
+            "patroni.yml lacks the login of the superuser or garden.pooler_authentication".into(),
+        ),
+    }
+}
+
+/// Replaces `haproxy.cfg`, if HAProxy accepts the new text and the file still has the text `found`.
+async fn replace_checked(file: &Path, found: &str, text: &str) -> Result<(), String> {
+    // A link stays a link.
+    let file = fs::canonicalize(file).map_err(|err| err.to_string())?;
+    let staged = stage(&file, text).map_err(|err| err.to_string())?;
+    let mut check = tokio::process::Command::new("/usr/sbin/haproxy");
+    check.args(["-c", "-q", "-f"]).arg(&staged);
+    let checked = tokio::time::timeout(CHECK_LIMIT, check.kill_on_drop(true).output()).await;
+    let checked = checked.map_err(|_| "HAProxy has not checked the new file in time")?;
+    let checked = checked.map_err(|err| format!("/usr/sbin/haproxy cannot be run: {err}"))?;
+    if !checked.status.success() {
+        let staged = staged.display();
+        return Err(format!(
+            "HAProxy refuses the new file; see `haproxy -c -f {staged}`"
+        ));
+    }
+    if fs::read_to_string(&file).ok().as_deref() != Some(found) {
+        return Err("it was just edited".into());
+    }
+    commit(&staged, &file).map_err(|err| err.to_string())
+}
+
+/// Writes `text` beside `file`, with its owner and mode.
+fn stage(file: &Path, text: &str) -> io::Result<PathBuf> {
+    let (staged, model) = (file.with_extension("following"), fs::metadata(file)?);
+    let _ = fs::remove_file(&staged);
+    let mut options = OpenOptions::new();
+    let mut new = options
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(&staged)?;
+    new.set_permissions(model.permissions())?;
+    fchown(&new, Some(model.uid()), Some(model.gid()))?;
+    new.write_all(text.as_bytes())?;
+    new.sync_all()?;
+    Ok(staged)
+}
+
+fn commit(staged: &Path, file: &Path) -> io::Result<()> {
+    fs::rename(staged, file)?;
+    file.parent()
+        .map_or(Ok(()), |dir| File::open(dir)?.sync_all())
+}

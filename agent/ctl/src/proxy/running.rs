@@ -1,0 +1,172 @@
+//! The servers of the running HAProxy, read and changed through its admin socket.
+//!
+//! A server cannot be renamed there, so it is recognised by its address.
+
+use super::config::SPARE;
+use super::server::Server;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::UnixStream;
+
+/// How long HAProxy may take to respond.
+const LIMIT: Duration = Duration::from_secs(2);
+
+/// The backends, in the order in which a server is enabled. HAProxy takes it for up at first, for the instant until the
+/// next command. In this order, it gets no connection for writes in that instant.
+const BACKENDS: [&str; 3] = ["current_primary", "writes", "reads"];
+
+/// The bits of `srv_admin_state` that mean maintenance.
+const MAINTENANCE: u32 = 0x23;
+
+/// One server of one backend.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Row {
+    address: Option<SocketAddr>,
+    rest_port: u16,
+    enabled: bool,
+    up: bool,
+}
+
+/// A member and its addresses.
+#[derive(Debug)]
+pub(super) struct Wanted<'s> {
+    pub server: &'s Server,
+    /// Empty if its name cannot be looked up.
+    pub addresses: Vec<SocketAddr>,
+    /// Where the previous list had it.
+    pub former: Vec<SocketAddr>,
+}
+
+/// All servers of the running HAProxy, by backend and name.
+#[derive(Debug)]
+pub(super) struct Running(BTreeMap<(String, String), Row>);
+
+/// Sends commands, and returns the responses.
+pub(super) async fn send(socket: &Path, commands: &str) -> Result<String, String> {
+    let exchange = async {
+        let mut stream = UnixStream::connect(socket).await?;
+        stream.write_all(format!("{commands}\n").as_bytes()).await?;
+        let mut response = Vec::new();
+        stream.read_to_end(&mut response).await?;
+        std::io::Result::Ok(String::from_utf8_lossy(&response).into_owned())
+    };
+    let failed = |why: String| format!("HAProxy does not respond at {}: {why}", socket.display());
+    let response = tokio::time::timeout(LIMIT, exchange).await;
+    let response = response.map_err(|err| failed(err.to_string()))?;
+    response.map_err(|err| failed(err.to_string()))
+}
+
+impl Running {
+    pub async fn read(socket: &Path) -> Result<Self, String> {
+        let text = send(socket, "show servers state").await?;
+        Self::parse(&text).ok_or_else(|| "HAProxy's list of servers cannot be read".into())
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let mut lines = text.lines().skip_while(|line| !line.starts_with('#'));
+        let header: Vec<&str> = lines.next()?.split_whitespace().skip(1).collect();
+        let mut rows = BTreeMap::new();
+        for line in lines.filter(|line| !line.is_empty()) {
+            let fields: BTreeMap<&str, &str> =
+                header.iter().copied().zip(line.split(' ')).collect();
+            let field = |name: &str| fields.get(name).copied();
+            let port = field("srv_port")?.parse().ok()?;
+            let enabled = field("srv_admin_state")?.parse::<u32>().ok()? & MAINTENANCE == 0;
+            let row = Row {
+                address: (field("srv_addr")?.parse().ok()).map(|ip| SocketAddr::new(ip, port)),
+                rest_port: field("srv_check_port")?.parse().ok()?,
+                enabled,
+                up: enabled && field("srv_op_state")? != "0",
+            };
+            rows.insert((field("be_name")?.into(), field("srv_name")?.into()), row);
+        }
+        Some(Self(rows))
+    }
+
+    /// The servers of `current_primary`.
+    fn slots(&self) -> impl Iterator<Item = (&str, &Row)> {
+        let rows = self.0.iter();
+        let rows = rows.filter(|((backend, _), _)| backend == BACKENDS[0]);
+        rows.map(|((_, name), row)| (name.as_str(), row))
+    }
+
+    /// The REST address of the primary, if exactly one server is up as such.
+    pub fn primary(&self) -> Option<SocketAddr> {
+        let up: Vec<_> = self.slots().filter(|(_, row)| row.up).collect();
+        let [(_, row)] = up.as_slice() else {
+            return None;
+        };
+        Some(SocketAddr::new(row.address?.ip(), row.rest_port))
+    }
+
+    /// The lines of commands that make HAProxy use exactly these members; `None` if it has too few servers.
+    pub fn changes(&self, wanted: &[Wanted<'_>]) -> Option<Vec<String>> {
+        let is_at = |row: &Row, all: &[SocketAddr]| {
+            row.enabled && row.address.is_some_and(|one| all.contains(&one))
+        };
+        // The first rule that finds a server applies. The last ones avoid the misleading name of another member.
+        let rules: [&dyn Fn(&Wanted<'_>, &str, &Row) -> bool; 5] = [
+            &|member, _, row| is_at(row, &member.addresses),
+            &|member, _, row| is_at(row, &member.former),
+            &|member, name, row| name == member.server.label() && !(row.enabled && row.up),
+            &|_, name, row| !row.enabled && name.starts_with(SPARE),
+            &|_, _, row| !row.enabled,
+        ];
+        let mut free: Vec<(&str, &Row)> = self.slots().collect();
+        // HAProxy gives no address to a server whose name did not resolve at its start.
+        free.retain(|(_, row)| row.address.is_some());
+        let mut left: Vec<_> = wanted.iter().filter(|m| !m.addresses.is_empty()).collect();
+        let all_resolved = left.len() == wanted.len();
+        let mut lines = Vec::new();
+        for rule in rules {
+            left.retain(|member| {
+                let Some(at) = free.iter().position(|(name, row)| rule(member, name, row)) else {
+                    return true;
+                };
+                let (name, _) = free.remove(at);
+                lines.extend(BACKENDS.map(|backend| self.point(backend, name, member)));
+                false
+            });
+        }
+        // A server that is left over may be the member whose name did not resolve. The primary always stays.
+        for (name, _) in free.iter().filter(|(_, row)| all_resolved && !row.up) {
+            lines.extend(BACKENDS.map(|backend| self.disable(backend, name)));
+        }
+        left.is_empty()
+            .then(|| lines.into_iter().flatten().collect())
+    }
+
+    fn row(&self, backend: &str, name: &str) -> Option<&Row> {
+        self.0.get(&(backend.to_owned(), name.to_owned()))
+    }
+
+    /// The commands that make this server lead to the member. Its sessions stay.
+    fn point(&self, backend: &str, name: &str, member: &Wanted<'_>) -> Option<String> {
+        let row = self.row(backend, name)?;
+        let mut settings = Vec::new();
+        if !row.address.is_some_and(|at| member.addresses.contains(&at)) {
+            let address = member.addresses.first()?;
+            settings.push(format!("addr {} port {}", address.ip(), address.port()));
+        }
+        // A check without a port asks HAProxy itself.
+        if ![0, member.server.rest_port()].contains(&row.rest_port) {
+            settings.push(format!("check-port {}", member.server.rest_port()));
+        }
+        if !row.enabled {
+            settings.extend(["state ready".into(), "health down".into()]);
+        }
+        let command = |setting: &String| format!("set server {backend}/{name} {setting}");
+        let commands: Vec<String> = settings.iter().map(command).collect();
+        (!commands.is_empty()).then(|| commands.join("; "))
+    }
+
+    fn disable(&self, backend: &str, name: &str) -> Option<String> {
+        self.row(backend, name).filter(|row| row.enabled)?;
+        Some(format!(
+            "set server {backend}/{name} state maint; shutdown sessions server {backend}/{name}"
+        ))
+    }
+}

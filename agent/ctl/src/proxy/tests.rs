@@ -1,0 +1,131 @@
+use super::config::{List, adopted};
+use super::members::{Proofs, Roster, updated};
+use super::*;
+use proto::dcs::{ClusterView, ConfigRecord, Key, Op};
+use serde_json::{Value, json};
+use std::path::Path;
+
+fn server(name: &str, host: &str) -> Server {
+    Server::new(name, host).expect("a server")
+}
+
+fn list(servers: &[(&str, &str)]) -> List {
+    List {
+        servers: servers.iter().map(|(n, host)| server(n, host)).collect(),
+        ..List::default()
+    }
+}
+
+/// The list after one response in which these members have a key, and respond at their addresses.
+fn after(before: &List, members: &[(&str, &str)], forgotten: Value) -> List {
+    with_proofs(before, members, members, forgotten)
+}
+
+fn with_proofs(
+    before: &List,
+    members: &[(&str, &str)],
+    responding: &[(&str, &str)],
+    forgotten: Value,
+) -> List {
+    let member = |(name, host): &(&str, &str)| json!({"name": name, "host": host, "port": 5432, "api_url": format!("http://{host}:8008/patroni")});
+    let members: Vec<Value> = members.iter().map(member).collect();
+    let document = json!({"scope": "garden", "members": members, "garden_forgotten": forgotten});
+    let proof = |(name, host): &(&str, &str)| (format!("{host}:8008"), (*name).to_owned());
+    let proofs: Proofs = responding.iter().map(proof).collect();
+    let roster = Roster::parse(&document).expect("a roster");
+    updated(before, &[roster], &proofs).0
+}
+
+const A: (&str, &str) = ("a", "192.0.2.1");
+const B: (&str, &str) = ("b", "192.0.2.2");
+
+#[test]
+fn only_forget_removes_a_server() {
+    let both = list(&[A, B]);
+    assert_eq!(after(&list(&[A]), &[A, B], json!({})), both);
+    assert_eq!(after(&both, &[A], json!({})), both, "an expired key");
+    assert_eq!(after(&both, &[], json!({})), both, "an emptied etcd");
+    assert_eq!(after(&both, &[A], json!({"b": 5})), list(&[A]));
+    assert_eq!(after(&both, &[], json!({"a": 4, "b": 5})), both);
+}
+
+#[test]
+fn a_member_that_has_returned_stays_until_the_next_forget() {
+    let returned = after(&list(&[A]), &[A, B], json!({"b": 5}));
+    assert_eq!(returned.servers, list(&[A, B]).servers);
+    assert_eq!(after(&returned, &[A], json!({"b": 5})), returned);
+    let restored = after(&returned, &[A], json!({"b": 3}));
+    assert_eq!(restored, returned, "an etcd from a backup");
+    assert_eq!(after(&returned, &[A], json!({"b": 6})), list(&[A]));
+}
+
+#[test]
+fn an_address_changes_only_when_the_member_has_moved_there() {
+    let (both, moved) = (list(&[A, B]), ("b", "192.0.2.9"));
+    let seen = |responding: &[_]| with_proofs(&both, &[A, moved], responding, json!({}));
+    assert_eq!(seen(&[A, moved]), list(&[A, moved]));
+    assert_eq!(seen(&[A]), both, "unreachable");
+    assert_eq!(seen(&[A, ("c", moved.1)]), both, "another member");
+    assert_eq!(seen(&[A, B, moved]), both, "the listed address works");
+    let swapped = [("a", B.1), ("b", A.1)];
+    assert_eq!(after(&both, &swapped, json!({})), list(&swapped));
+    let renamed = [A, ("c", B.1)];
+    assert_eq!(after(&both, &renamed, json!({})), list(&renamed));
+}
+
+#[test]
+fn names_and_addresses_stay_text() {
+    for host in ["a b", "a\nb", "unix@/x", "$X", "a#", "", "0.0.0.0", "[a]"] {
+        assert!(Server::new("a", host).is_err(), "{host:?}");
+    }
+    let servers = [
+        server("x }\n  bind :1 #\"$Y", "::1"),
+        server("spare:1", "h"),
+    ];
+    let text = haproxy_cfg(&servers, Some("one\nglobal"), None);
+    let plain = haproxy_cfg(&[server("x", "::1"), server("y", "h")], None, None);
+    assert_eq!(text.lines().count(), plain.lines().count());
+    assert!(!text.contains("bind :1") && !text.contains("$Y"), "{text}");
+    let read = List::read(&text).expect("a list");
+    assert_eq!(read.servers, [servers[1].clone(), servers[0].clone()]);
+    assert_eq!(read.notes.scope.as_deref(), Some("one\nglobal"));
+}
+
+#[test]
+fn a_rewrite_keeps_the_changes_of_the_owner_or_does_not_happen() {
+    let edit = |text: String| text.replace("httpchk OPTIONS /replica", "httpchk GET /async");
+    let file = |list: &List| edit(haproxy_cfg(&list.servers, None, Some("/ca.crt")));
+    let (one, two) = (list(&[A]), list(&[A, B]));
+    assert_eq!(two.write(&file(&one)), file(&two));
+    assert_eq!(List::read(&file(&two).replace('\n', "\r\n")), Ok(two));
+    for (old, new) in [
+        ("# follow-members: ", "# "),
+        ("192.0.2.1:5432 check\n", "192.0.2.1:5432 check weight 2\n"),
+        ("listen reads", "listen replicas"),
+    ] {
+        assert!(List::read(&file(&one).replace(old, new)).is_err(), "{new}");
+    }
+    let shipped = include_str!("../../../../deploy/haproxy/haproxy.cfg");
+    assert!(List::read(shipped).is_err() && adopted(shipped, Path::new("/run")).is_none());
+}
+
+#[test]
+fn a_password_stays_one_field_of_the_pooler() {
+    let users = pgbouncer_users(&[("u", "a\" \"b")]);
+    assert_eq!(users.as_deref(), Ok("\"u\" \"a\"\" \"\"b\"\n"));
+    assert!(pgbouncer_users(&[("u", "a\n\"v\" \"w")]).is_err());
+}
+
+#[test]
+fn a_forgotten_host_loses_only_the_pooler_that_gardenctl_has_added() {
+    let own = json!({"console": "b:6432", "databases": ["app"]});
+    let config = json!({"garden": {"poolers": [pooler("a"), own]}}).to_string();
+    let view = ClusterView {
+        config: ConfigRecord::parse(&config, proto::ids::Revision(7)),
+        ..ClusterView::default()
+    };
+    let writes = |host| without_pooler(&view, host).expect("a list").then;
+    let rest = json!({"garden": {"poolers": [own]}}).to_string();
+    assert_eq!(writes("a"), [Op::put(Key::Config, rest)]);
+    assert_eq!(writes("b"), []);
+}
