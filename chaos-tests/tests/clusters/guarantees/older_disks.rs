@@ -113,10 +113,9 @@ impl Fixture {
             .await
     }
 
-    /// Follows the advice of `explain` for node1, and checks that all members end without the migration.
+    /// Fails over to node1 once it reports its older data, and checks that all members end without the migration.
     async fn keep_older_data(&self) -> Result<()> {
-        self.explains("--candidate node1`; the later commits are then lost")
-            .await?;
+        self.explains("Start a member that has all commits").await?;
         self.cluster
             .ctl_ok(&["failover", "--candidate", "node1", "--force"])
             .await?;

@@ -1,5 +1,7 @@
 //! What to do next when a rule reports a problem. The log, `gardenctl list`, `explain` and the reference page of the rules
 //! use these texts. Healthy and transient states have no advice.
+//!
+//! Whether to resume or to fail over depends on the whole cluster, so these texts leave that to `gardenctl explain`.
 
 use super::Cause;
 
@@ -51,7 +53,7 @@ pub const ABOUT_RULES: &[(&str, &str)] = &[
     ),
     (
         "wait-source",
-        "Start the last leader. If it is lost, run `gardenctl failover {scope}` and name another member",
+        "Start the last leader. `gardenctl explain` ends with the next step",
     ),
     (
         "bootstrap-failed",
@@ -83,7 +85,7 @@ pub const ABOUT_RULES: &[(&str, &str)] = &[
     ),
     (
         "paused-down",
-        "Run `gardenctl restart {scope} {member}`. If this member has led, do that before `gardenctl resume {scope}`, or a standby may take over without its last asynchronous commits. If another member has replaced it as the leader, resume instead",
+        "Run `gardenctl restart {scope} {member}` before the pause ends, unless another member has replaced this one as the leader. `gardenctl explain` ends with the next step",
     ),
     (
         "promotion-stuck",
@@ -100,23 +102,20 @@ pub const ABOUT_RULES: &[(&str, &str)] = &[
     ("older-data", Cause::LacksCommits.advice()),
     (
         "release-pause",
-        "Start PostgreSQL here as the primary, or run `gardenctl resume {scope}`, and a member takes over",
+        "`gardenctl explain` ends with the next step",
     ),
     (
         "paused-leading",
-        "`gardenctl resume {scope}` ends the pause",
+        "`gardenctl explain` ends with the next step",
     ),
     (
         "paused-following",
-        "`gardenctl resume {scope}` ends the pause",
+        "`gardenctl explain` ends with the next step",
     ),
-    (
-        "paused-free",
-        "Start the last leader's agent, and its PostgreSQL with `gardenctl restart`. If it is lost, make sure that its PostgreSQL is down. Then run `gardenctl resume {scope} --old-primary-is-down`, and a member takes over",
-    ),
+    ("paused-free", "`gardenctl explain` ends with the next step"),
     (
         "race-unattended",
-        "Start the agent of that member. If that is impossible, make sure that its PostgreSQL is down. If no member takes over then, run `gardenctl failover {scope} --old-primary-is-down`",
+        "Start the agent of that member. `gardenctl explain` ends with the next step",
     ),
     (
         "race-await-voter",
@@ -232,6 +231,15 @@ mod tests {
             ask("wait-start", Some(Cause::DiskFull)).is_some_and(|told| told.contains("space"))
         );
         assert!(ask("wait-start", None).is_some_and(|told| told.contains("log")));
+    }
+
+    #[test]
+    fn no_member_advises_to_resume_or_to_fail_over() {
+        let of_rules = ABOUT_RULES.iter().map(|(_, text)| *text);
+        for text in of_rules.chain(Cause::ALL.iter().map(|cause| cause.advice())) {
+            let decides = text.contains("resume") || text.contains("gardenctl failover");
+            assert!(!decides, "{text}");
+        }
     }
 
     #[test]

@@ -101,26 +101,20 @@ causes! {
     GuardianUnfit = "guardian-unfit", "There is no leader, and this member cannot take over: its guardian process would be unable to kill PostgreSQL when the leader lease expires.",
         "See the lines with `guardian:` in the log of this agent. If the host is overloaded, reduce its load or raise ttl";
     NotLastPrimary = "not-last-primary", "The keys in etcd were lost, and this member was not the last primary.",
-        "Start the last primary. If it is lost, run `gardenctl failover {scope}` and name the member with the most WAL";
+        "Start the last primary. `gardenctl explain` ends with the next step";
     NotSynchronous = "not-synchronous", "There is no leader, and this member was not synchronous.",
-        "Start a member that was synchronous. If all of these are lost, `gardenctl failover {scope} --candidate {member}` \
-         promotes this member, and the last commits may be lost";
+        "Start a member that was synchronous. `gardenctl explain` ends with the next step";
     NotInFailsafe = "not-in-failsafe", "There is no leader, and this member is not listed in the `/failsafe` key.",
         "The last leader may still take writes without etcd. Let it reach etcd again, or start a member that is listed in /failsafe. \
-         Only if its PostgreSQL is down and stays down, run `gardenctl failover {scope} --candidate {member} \
-         --old-primary-is-down`";
+         `gardenctl explain` ends with the next step";
     Lagging = "lagging", "There is no leader, and this member lags too far.",
-        "Start a member with more WAL. If there is none, `gardenctl failover {scope} --candidate {member}` promotes this \
-         member, and the commits that it lacks are lost";
+        "Start a member with more WAL. `gardenctl explain` ends with the next step";
     LacksCommits = "lacks-commits", "This member lacks acknowledged commits, as after a revert of its disk to a snapshot.",
-        "Start a member that has all commits, and resume a paused cluster. To continue with the older data instead, run `gardenctl failover \
-         {scope} --candidate {member}`; the later commits are then lost";
+        "Start a member that has all commits. `gardenctl explain` ends with the next step";
     OldTimeline = "old-timeline", "There is no leader, and this member is on an old timeline.",
-        "Start a member on the newer timeline. If there is none, `gardenctl failover {scope} --candidate {member}` promotes \
-         this member, and the commits that it lacks are lost";
+        "Start a member on the newer timeline. `gardenctl explain` ends with the next step";
     NotEnoughVotes = "not-enough-votes", "There is no leader, and too few synchronous standbys respond.",
-        "Start the other synchronous standbys. If they are lost, `gardenctl failover {scope} --candidate {member}` promotes \
-         this member, and the last commits may be lost";
+        "Start the other synchronous standbys. `gardenctl explain` ends with the next step";
 }
 
 /// The message of a failure, with its cause.
