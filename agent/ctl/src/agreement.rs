@@ -3,7 +3,7 @@
 use crate::access::cluster::Cluster;
 use garden_client::etcd::EtcdClient;
 use garden_config::EtcdConfig;
-use garden_report::overview::{WayOut, forecast};
+use garden_report::overview::{forecast, way_out};
 use garden_report::rest::live::{self, Answer};
 use garden_report::rest::{HandoverKind, HandoverRequest, peer, records};
 use proto::core::judge::election::{self, Handover};
@@ -97,10 +97,7 @@ fn acceptors(more: Value) -> Vec<&'static str> {
     ];
     cluster.view.leader = None;
     cluster.view.members.remove(&"a".into());
-    found.push((
-        "way out",
-        matches!(WayOut::of(&cluster.facts()), Some(WayOut::Failover { .. })),
-    ));
+    found.push(("way out", way_out::failover(&cluster.facts()).is_some()));
     found
         .into_iter()
         .filter_map(|(who, accepts)| accepts.then_some(who))

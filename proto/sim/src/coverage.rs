@@ -150,6 +150,7 @@ pub fn table(reached: &BTreeMap<&'static str, u64>) -> String {
     let line = |id: &str| format!("{:>12}  {id}\n", reached.get(id).unwrap_or(&0));
     let faults: String = Kind::ALL.iter().map(|kind| line(kind.text())).collect();
     let marks = MARKS.iter().map(|(id, _)| *id).chain(RARE.iter().copied());
+    let marks = marks.chain(crate::run::STEPS.iter().copied());
     let marks: String = marks.map(line).collect();
     let rules: String = Reason::RULES.iter().map(|(id, _)| line(id)).collect();
     format!("faults\n{faults}moments\n{marks}rules of the core\n{rules}")

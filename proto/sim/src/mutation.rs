@@ -84,6 +84,11 @@ mutations! {
     ScheduledCounts = "a switchover that is scheduled for later counts in an election",
     OverrideImplied = "any manual failover makes a member lead that the leader does not ask",
     RequestsKept = "a request that cannot be executed now is executed much later",
+    // The advice of `gardenctl explain`.
+    AdviceHidesLoss = "the advice says that no failover loses a synchronous commit",
+    AdviceDeniesLoss = "the advice says that the end of a pause never loses a commit",
+    AdviceUnverified = "the advice asks for no check that the last leader is down",
+    AdviceEndsEarly = "the advice ends with a primary, even if its commits wait",
     // Neighbours that stay broken.
     RestoreUnlimited = "PostgreSQL waits for restore_command without a limit",
     ArchiverAwaited = "a replaced leader waits for its archiver without a limit",
@@ -134,6 +139,10 @@ impl Mutation {
             | Self::LimitsFixed
             | Self::PinDisconnects => Some(Plan::of_seed(seed).with_lasting_conditions(1)),
             Self::RejoinNeedsConnection => Some(strict_pair(seed).with_lasting_conditions(1)),
+            Self::AdviceHidesLoss
+            | Self::AdviceDeniesLoss
+            | Self::AdviceUnverified
+            | Self::AdviceEndsEarly => Some(Plan::stranding(seed)),
             Self::LocalFillsIn => Some(Plan::remote_only_with_losses(seed)),
             Self::SenderTrusted => Some(Plan::isolated_with_foreigner(seed)),
             Self::TriedBackupTrusted => Some(Plan::of_seed(seed).with_tried_backup(1)),

@@ -41,6 +41,7 @@ const UNATTENDED: Conditions = Conditions {
     distant: None,
     unattended: true,
     stranded: false,
+    operator: crate::run::Operator::IMPATIENT,
     fencing: 0,
     saturated: false,
     etcd_later: 0,

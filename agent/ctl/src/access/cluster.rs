@@ -5,6 +5,7 @@ use crate::args::Role;
 use crate::error::{CtlError, CtlResult};
 use garden_client::etcd::EtcdClient;
 use garden_config::dynamic;
+use garden_report::overview::way_out::{self, Goal};
 use garden_report::overview::{EtcdState, Facts, Reports};
 use garden_report::rest::MemberReport;
 use garden_report::rest::live::Heard;
@@ -120,6 +121,12 @@ impl Cluster {
             etcd_needs_leader: self.etcd_needs_leader,
             now: WallTime(jiff::Timestamp::now().as_millisecond()),
         }
+    }
+
+    /// The steps to the goal, as the hint of a refusal.
+    pub fn hint(&self, goal: Goal) -> String {
+        let facts = self.facts();
+        way_out::sentences(&facts, &way_out::steps(&facts, goal))
     }
 
     /// Finds out whether etcd would survive the loss of the leader's machine, for the forecast.

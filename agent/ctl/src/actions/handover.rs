@@ -11,7 +11,8 @@ use crate::roll::survey;
 use crate::{failed, outcome, say, sayn};
 use garden_client::http::{HttpError, HttpResponse};
 use garden_config::value::python_repr;
-use garden_report::overview::{WayOut, differences};
+use garden_report::overview::differences;
+use garden_report::overview::way_out::{self, Goal, MayLose};
 use garden_report::rest::json::to_text;
 use garden_report::rest::live::SILENT;
 use garden_report::rest::stamp::Stamp;
@@ -87,7 +88,10 @@ pub async fn switchover(session: &Session, args: Switchover) -> CtlResult<()> {
     if scheduled.is_some() && cluster.config.pause {
         return says(
             "Can't schedule switchover in the paused state",
-            "leave out --scheduled, or use `gardenctl resume` first",
+            format!(
+                "leave out --scheduled, or end the pause first: {}",
+                cluster.hint(Goal::EndOfPause)
+            ),
         );
     }
     let request = OperatorRequest {
@@ -235,15 +239,11 @@ pub async fn failover(session: &Session, args: Failover) -> CtlResult<()> {
 
 /// A working leader hands over all its WAL. Without one, only the candidate that `explain` names can be known to be complete.
 fn may_lose_synchronous_commits(cluster: &Cluster, name: &str) -> bool {
-    let loses = match WayOut::of(&cluster.facts()) {
-        None => false,
-        Some(WayOut::Failover {
-            candidate,
-            is_complete,
-            ..
-        }) => !is_complete || candidate.as_str() != name,
-        Some(_) => true,
-    };
+    let facts = cluster.facts();
+    let is_complete = way_out::failover(&facts).is_some_and(|(candidate, step)| {
+        candidate.as_str() == name && step.may_lose < MayLose::Synchronous
+    });
+    let loses = !way_out::has_primary(&facts) && !is_complete;
     loses && cluster.config.is_synchronous()
 }
 
@@ -264,8 +264,8 @@ fn switchover_leader(cluster: &Cluster, named: Option<String>, force: bool) -> C
         return says(
             "This cluster has no leader",
             format!(
-                "`gardenctl explain` says why; `gardenctl failover {} --candidate NAME` makes a member the leader",
-                cluster.scope
+                "`gardenctl explain` says why. To restore writes: {}",
+                cluster.hint(Goal::Writes)
             ),
         );
     };

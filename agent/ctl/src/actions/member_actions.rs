@@ -13,6 +13,7 @@ use crate::error::{CtlResult, declined, says};
 use crate::output::console::{self, confirm, prompt};
 use crate::{failed, outcome, say};
 use clap::CommandFactory;
+use garden_report::overview::way_out::Goal;
 use garden_report::rest::json::to_text;
 use garden_report::rest::stamp::Stamp;
 use hyper::Method;
@@ -68,7 +69,10 @@ pub async fn restart(session: &Session, args: Restart) -> CtlResult<()> {
     if scheduled.is_some() && cluster.config.pause {
         return says(
             "Can't schedule restart in the paused state",
-            "leave out --scheduled, or use `gardenctl resume` first",
+            format!(
+                "leave out --scheduled, or end the pause first: {}",
+                cluster.hint(Goal::EndOfPause)
+            ),
         );
     }
     order::sort(&mut chosen, cluster.leader());

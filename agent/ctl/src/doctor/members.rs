@@ -56,16 +56,8 @@ pub fn leader(patient: &Patient<'_>, notes: &mut Notes) {
     for problem in problems::second_primaries(&facts) {
         notes.fail(CHECK, problem.text);
     }
-    if facts.is_moving_from_v2() {
-        notes.warn(
-            CHECK,
-            format!("the cluster is paused. {}", problems::LEAVE_PAUSED),
-        );
-    } else if cluster.config.pause {
-        notes.warn(
-            CHECK,
-            "the cluster is paused, so there is no automatic failover: `gardenctl resume` ends that",
-        );
+    if let Some(pause) = problems::pause(&facts) {
+        notes.warn(CHECK, pause.text);
     }
 }
 

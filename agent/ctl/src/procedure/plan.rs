@@ -6,6 +6,7 @@ use crate::access::session::Session;
 use crate::args::Course;
 use crate::error::{CtlResult, lists, says};
 use crate::say;
+use garden_report::overview::way_out;
 use proto::config::ClusterConfig;
 use proto::core::judge::election::Obstacle;
 use proto::core::judge::tenure;
@@ -22,7 +23,7 @@ pub fn refuse_state(cluster: &Cluster) -> CtlResult<()> {
     if cluster.config.pause {
         return says(
             "the cluster is paused, so its agents would not stop PostgreSQL",
-            "run `gardenctl resume`",
+            cluster.hint(way_out::Goal::EndOfPause),
         );
     }
     if cluster.config.standby_cluster.is_some() {

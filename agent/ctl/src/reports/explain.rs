@@ -7,7 +7,7 @@ use crate::args::Explain;
 use crate::error::{CtlResult, says};
 use crate::output::terminal::{Screen, wrapped};
 use crate::say;
-use garden_report::overview::WayOut;
+use garden_report::overview::way_out::{self, Goal};
 use garden_report::overview::{problems, tree, verdict};
 use garden_report::rest::MemberReport;
 use garden_report::rest::live::SILENT;
@@ -84,8 +84,9 @@ fn print_outlook(facts: &garden_report::overview::Facts) {
     if let Some(why) = problems::commits_blocked(facts) {
         print(&format!("Writes: {why}."), 0);
     }
-    if let Some(way_out) = WayOut::of(facts) {
-        print(&way_out.sentences(facts), 0);
+    if !way_out::has_primary(facts) {
+        let steps = way_out::sentences(facts, &way_out::steps(facts, Goal::Writes));
+        print(&format!("To restore writes now: {steps}."), 0);
     }
     print(&format!("Failover: {}.", verdict::failover_line(facts)), 0);
 }

@@ -20,6 +20,7 @@ use crate::args::Roll;
 use crate::error::{CtlResult, declined, lists, says};
 use crate::output::console::confirm;
 use crate::say;
+use garden_report::overview::way_out::Goal;
 use plan::Plan;
 use proto::ids::MemberName;
 use std::time::{Duration, Instant};
@@ -157,7 +158,7 @@ fn refuse_now(cluster: &Cluster) -> CtlResult<()> {
     if cluster.config.pause {
         return says(
             "the cluster is paused, so a member that does not start would not be replaced",
-            format!("run `gardenctl resume {scope}` first"),
+            cluster.hint(Goal::EndOfPause),
         );
     }
     let request = cluster.view.failover.as_ref();

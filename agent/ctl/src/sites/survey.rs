@@ -13,6 +13,7 @@ use crate::say;
 use garden_client::postgres::session::{Session, SessionKind, connect};
 use garden_client::postgres::{Address, CONNECT_LIMIT};
 use garden_report::overview::differences;
+use garden_report::overview::way_out::Goal;
 use garden_report::rest::MemberReport;
 use proto::config::PermanentSlot;
 use proto::wal::{Lsn, Timeline};
@@ -157,7 +158,7 @@ fn refuse_site(cluster: &Cluster, site: &str) -> CtlResult<()> {
     if cluster.config.pause {
         return says(
             format!("{site} is paused"),
-            format!("run `gardenctl resume` in {site}"),
+            format!("in {site}: {}", cluster.hint(Goal::EndOfPause)),
         );
     }
     if cluster.view.failover.is_some() {

@@ -191,12 +191,6 @@ impl Facts {
             .collect()
     }
 
-    /// Whether the members for which the cluster waits have all returned without their data.
-    pub(super) fn are_keepers_empty(&self) -> bool {
-        let stopped = self.stopped_keepers();
-        !stopped.is_empty() && stopped.iter().all(|name| self.lacks_data(name))
-    }
-
     /// The response of a member to `GET /garden`, if there is one.
     pub fn report(&self, name: &MemberName) -> Option<&MemberReport> {
         self.reports.get(name)?.as_ref().ok()

@@ -17,14 +17,13 @@ pub mod silence;
 pub mod slots;
 pub mod tree;
 pub mod verdict;
-mod way_out;
+pub mod way_out;
 pub mod work;
 
 pub use facts::{EtcdState, Facts, NoReport, Reports};
 pub use forecast::{Blocker, Forecast, Loss};
 pub use problems::Problem;
 pub use tree::{Node, Role};
-pub use way_out::WayOut;
 pub use work::{Work, WorkKind};
 
 /// How urgently an operator is needed.

@@ -2,7 +2,8 @@
 
 use super::differences::{self, Kind};
 use super::receipt::State;
-use super::{EtcdState, Facts, NoReport, Severity, forecast, verdict};
+use super::way_out::{self, Goal, Shortage};
+use super::{Blocker, EtcdState, Facts, Forecast, NoReport, Severity, forecast, verdict};
 use crate::rest::MemberReport;
 use crate::rest::live::SILENT;
 use proto::config::Tags;
@@ -10,7 +11,7 @@ use proto::core::judge::defaults::joined;
 use proto::core::judge::election::Obstacle;
 use proto::core::judge::sites::Sites;
 use proto::core::reason::{Cause, advice, with_advice};
-use proto::dcs::MemberRecord;
+use proto::dcs::{Initialize, MemberRecord};
 use proto::ids::MemberName;
 use std::fmt;
 
@@ -80,6 +81,9 @@ fn command(action: &str) -> Option<String> {
 /// commits wait as a matter of course.
 pub(super) fn all(facts: &Facts, changes: bool) -> Vec<Problem> {
     let mut all = notes(facts);
+    // A planned change leaves the lock free for a moment.
+    let stranded = stranded(facts).filter(|_| changes);
+    all.retain(|problem| Some(problem) != stranded.as_ref());
     if let Some(blocked) = commits_blocked(facts).filter(|_| changes) {
         all.iter_mut()
             .filter(|problem| **problem == blocked)
@@ -151,22 +155,34 @@ pub fn notes(facts: &Facts) -> Vec<Problem> {
     notes
 }
 
-/// The advice while [`Facts::is_moving_from_v2`].
-pub const LEAVE_PAUSED: &str = "Do not resume it: `migrate-node` does that after the last node";
+/// Reports a pause, and how to end it.
+pub fn pause(facts: &Facts) -> Option<Problem> {
+    let fact = match facts.is_moving_from_v2() {
+        true => "the cluster is paused while it moves out of etcd's v2 store",
+        false => "the cluster is paused, so there is no automatic failover",
+    };
+    let problem = || Problem::new(fact, Some(&way_out::advice(facts, Goal::EndOfPause)));
+    facts.config.pause.then(problem)
+}
+
+/// Reports that there is no leader, and that only an operator can change that.
+fn stranded(facts: &Facts) -> Option<Problem> {
+    use Blocker::{Forgotten, NoCandidate, NoStandby};
+    let is_created = matches!(facts.view.initialize, Some(Initialize::System(_)));
+    let is_stranded = facts.leader().is_none()
+        && match Forecast::of(facts) {
+            Forecast::None(NoCandidate | NoStandby) => is_created && !facts.view.members.is_empty(),
+            forecast => forecast == Forecast::None(Forgotten),
+        };
+    is_stranded.then(|| {
+        let action = way_out::advice(facts, Goal::Writes);
+        Problem::new("no member can take over", Some(&action)).critical_if(true)
+    })
+}
 
 fn of_cluster(facts: &Facts) -> Vec<Problem> {
-    let (scope, mut found) = (&facts.scope, Vec::new());
-    if facts.is_moving_from_v2() {
-        found.push(Problem::new(
-            "the cluster is paused while it moves out of etcd's v2 store",
-            Some(LEAVE_PAUSED),
-        ));
-    } else if facts.config.pause {
-        found.push(Problem::new(
-            "the cluster is paused, so there is no automatic failover",
-            Some(&format!("`gardenctl resume {scope}` ends the pause")),
-        ));
-    }
+    let scope = &facts.scope;
+    let mut found = Vec::from_iter(pause(facts).or_else(|| stranded(facts)));
     if facts.etcd == EtcdState::Full {
         let action = "`gardenctl doctor` shows how to free space";
         let full = Problem::new("etcd is full, so there is no failover", Some(action));
@@ -217,21 +233,22 @@ pub fn unknown_cluster(facts: &Facts) -> Option<Problem> {
 /// Reports that all commits hang: too few synchronous standbys are streaming, and
 /// `synchronous_mode_strict` requires them; or they stream, but confirm nothing.
 pub fn commits_blocked(facts: &Facts) -> Option<Problem> {
+    let (_, fact) = shortage(facts)?;
+    let action = way_out::advice_for_waiting_commits(facts);
+    Some(Problem::new(&fact, Some(&action)).critical_if(true))
+}
+
+/// Why commits hang, with that fact as a clause.
+pub(super) fn shortage(facts: &Facts) -> Option<(Shortage, String)> {
     let lacking = no_remote_standby(facts).or_else(|| too_few_standbys(facts));
     lacking.or_else(|| {
         let seconds = facts.report(facts.leader()?)?.commits_wait_seconds?;
         let fact = format!("commits have waited {seconds} s for the synchronous standbys");
-        let action = match facts.view.sync.standbys.is_empty() {
-            true => {
-                "None is left, but PostgreSQL stops waiting only when its running checkpoint ends"
-            }
-            false => "Check their logs, their disks, and the network to them",
-        };
-        Some(Problem::new(&fact, Some(action)).critical_if(true))
+        Some((Shortage::Silent, fact))
     })
 }
 
-fn no_remote_standby(facts: &Facts) -> Option<Problem> {
+fn no_remote_standby(facts: &Facts) -> Option<(Shortage, String)> {
     let sites = Sites::of(&facts.view, &facts.config, facts.leader()?).filter(Sites::is_strict)?;
     let applies = (facts.leader_record())
         .is_some_and(|leader| leader.is_running() && joined::applies_defaults(leader));
@@ -245,15 +262,11 @@ fn no_remote_standby(facts: &Facts) -> Option<Problem> {
             "commits wait, because synchronous_cross_site is remote_only in strict mode, and no synchronous standby outside site {} is streaming",
             sites.home
         );
-        let action = format!(
-            "Repair a standby there, or allow commits within one site: `gardenctl edit-config {} --set synchronous_cross_site=prefer_remote`",
-            facts.scope
-        );
-        Problem::new(&fact, Some(&action)).critical_if(true)
+        (Shortage::NoneRemote, fact)
     })
 }
 
-fn too_few_standbys(facts: &Facts) -> Option<Problem> {
+fn too_few_standbys(facts: &Facts) -> Option<(Shortage, String)> {
     let (sync, config) = (&facts.view.sync, &facts.config);
     let strict = config.synchronous_mode_strict && config.is_synchronous();
     let leader_runs = facts.leader_record().is_some_and(MemberRecord::is_running);
@@ -273,11 +286,7 @@ fn too_few_standbys(facts: &Facts) -> Option<Problem> {
             false => "",
         };
         let fact = format!("commits wait, because synchronous_mode_strict is on{whose} and too few synchronous standbys are streaming");
-        let action = format!(
-            "Repair a standby, or allow commits without one: `gardenctl edit-config {} --set synchronous_mode_strict=false`",
-            facts.scope
-        );
-        Problem::new(&fact, Some(&action)).critical_if(true)
+        (Shortage::TooFew, fact)
     })
 }
 

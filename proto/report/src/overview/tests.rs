@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 /// A cluster with the leader `a` and the streaming standbys `b` and `c`. Each entry of `changes` is
 /// merged into the etcd key of that name; null deletes the key.
-fn cluster(changes: &Value) -> Facts {
+pub(super) fn cluster(changes: &Value) -> Facts {
     let standby = json!({"state": "running", "role": "replica", "timeline": 2,
         "replication_state": "streaming", "receive_lsn": 9_000_000, "replay_lsn": 8_999_000});
     let mut keys = object(json!({
@@ -84,116 +84,6 @@ fn the_verdict_the_forecast_and_the_severity_agree() {
     for (etcd, blocker) in [(EtcdState::Unavailable, Blocker::EtcdUnavailable), (EtcdState::Full, Blocker::EtcdFull)] {
         let found = Overview::of(&Facts { etcd, ..cluster(&json!({})) });
         assert_eq!((found.forecast, found.severity, found.problems.len()), (Forecast::None(blocker), Critical, 1));
-    }
-}
-
-#[test]
-fn only_a_leader_that_works_is_expected_to_finish_its_promotion() {
-    let promotes = |a: Value| WayOut::promoting(&cluster(&json!({"members/a": a}))).is_some();
-    assert!(promotes(json!({"role": "replica"})) && promotes(json!({"role": "promoted"})));
-    assert!(!promotes(json!({})));
-    for state in ["no answer", "stopped"] {
-        assert!(!promotes(json!({"role": "replica", "state": state})));
-    }
-}
-
-/// The candidate would refuse a plain failover, and no member takes over by itself.
-#[test]
-fn a_primary_without_its_agent_must_be_stopped_before_a_failover() {
-    let mut facts = cluster(&json!({"leader": null, "members/a": null}));
-    let needs_stop = |facts: &Facts| {
-        let advice = WayOut::of(facts).expect("no leader").text(facts);
-        let forecast = verdict::failover_line(facts);
-        (
-            advice.contains("--old-primary-is-down"),
-            forecast.contains("when PostgreSQL of the last leader has stopped"),
-        )
-    };
-    assert_eq!(needs_stop(&facts), (false, false));
-    let reason = proto::core::Reason::Unattended { leader: "a".into() };
-    let report = json!({"rule": reason.rule()});
-    facts
-        .reports
-        .insert("b".into(), Ok(MemberReport::parse(&report)));
-    assert_eq!(needs_stop(&facts), (true, true));
-}
-
-/// An election keeps the synchronous commits, and a failover in pause may not.
-#[test]
-fn in_pause_the_advice_to_resume_precedes_a_failover_if_that_loses_nothing() {
-    let advice = |pause: bool, sync: Value| {
-        let config = json!({"pause": pause, "synchronous_mode": true});
-        let facts =
-            cluster(&json!({"leader": null, "members/a": null, "config": config, "sync": sync}));
-        WayOut::of(&facts).expect("no leader").sentences(&facts)
-    };
-    let listing = |name: &str| json!({"leader": "a", "sync_standby": name});
-    let paused = advice(true, listing("c"));
-    let (first, _) = paused.split_once("`gardenctl failover").expect(&paused);
-    assert!(first.starts_with("To restore writes now: "), "{paused}");
-    assert!(first.contains("`gardenctl resume demo "), "{paused}");
-    for (pause, sync) in [
-        (false, listing("c")),
-        (true, listing("lost")),
-        (true, Value::Null),
-    ] {
-        let advice = advice(pause, sync);
-        assert!(!advice.contains("resume"), "{advice}");
-    }
-}
-
-#[test]
-fn the_advice_to_resume_does_not_wait_for_the_lease_of_a_lost_leader() {
-    let advises_resume = |state: &str| {
-        let facts = cluster(&json!({
-            "members/a": {"state": state},
-            "config": {"pause": true, "synchronous_mode": true},
-            "sync": {"leader": "a", "sync_standby": "c"},
-        }));
-        let advice = WayOut::of(&facts).expect("no primary").sentences(&facts);
-        advice.contains("`gardenctl resume demo ")
-    };
-    assert!(advises_resume(live::SILENT));
-    // This leader's agent keeps the lock, so no election would follow.
-    assert!(!advises_resume("stopped"));
-}
-
-/// A primary without its agent continues in pause, and until that agent learns that the pause has ended.
-#[test]
-fn a_primary_that_may_still_work_gets_its_agent_back_before_it_is_replaced() {
-    let starts_agent = |pause: bool, state: &str, sends_wal: bool| {
-        let mut facts =
-            cluster(&json!({"members/a": {"state": state}, "config": {"pause": pause}}));
-        if sends_wal {
-            facts.heard.without_agent.insert("a".into());
-        }
-        let advice = WayOut::of(&facts).expect("no primary").sentences(&facts);
-        advice.starts_with("If the machine of a runs, start its agent")
-    };
-    assert!(starts_agent(true, live::SILENT, false));
-    assert!(starts_agent(false, live::SILENT, true));
-    assert!(!starts_agent(false, live::SILENT, false));
-    assert!(!starts_agent(true, "stopped", false));
-}
-
-/// The leader is then a Patroni whose lock the agents cannot see.
-#[test]
-fn nothing_advises_to_resume_a_cluster_that_moves_out_of_the_v2_store() {
-    let mut facts = cluster(&json!({
-        "leader": null, "members/a": null,
-        "config": {"pause": true, "synchronous_mode": true},
-        "sync": {"leader": "a", "sync_standby": "c"},
-    }));
-    let report = MemberReport::parse(&json!({"rule": "lives-in-v2"}));
-    facts.reports.insert("b".into(), Ok(report));
-    for text in [
-        verdict::failover_line(&facts),
-        verdict::no_leader_line(&facts),
-        Overview::of(&facts).verdict(),
-        WayOut::of(&facts).expect("no leader").sentences(&facts),
-    ] {
-        assert!(!text.contains("gardenctl resume"), "{text}");
-        assert!(text.contains("`migrate-node`"), "{text}");
     }
 }
 
@@ -394,80 +284,6 @@ fn a_planned_change_that_is_stuck_is_critical() {
         );
         assert_eq!(Overview::of(&facts).severity, severity);
     }
-}
-
-#[test]
-fn the_forecast_advises_no_other_failover_than_the_way_out() {
-    let barred = json!({"tags": {"nofailover": true}});
-    let tagged =
-        json!({"leader": null, "members/a": null, "members/b": barred, "members/c": barred});
-    let candidate = |text: String| text.split_once("--candidate ")?.1.chars().next();
-    for (changes, wanted) in [
-        (json!({"members/a": {"state": "stopped"}}), Some('c')),
-        (tagged, None),
-        (
-            json!({"members/a": {"state": "stopped"}, "members/c": {"receive_lsn": 9_000_001},
-            "config": {"synchronous_mode": true}, "sync": {"leader": "a", "sync_standby": "b"}}),
-            Some('b'),
-        ),
-    ] {
-        let facts = cluster(&changes);
-        let advice = WayOut::of(&facts).expect("no primary").text(&facts);
-        assert_eq!(
-            [advice, verdict::failover_line(&facts)].map(candidate),
-            [wanted; 2]
-        );
-    }
-}
-
-#[test]
-fn no_failover_is_advised_that_a_voter_without_etcd_would_block() {
-    let way_out = |position: u64| {
-        let mut facts = cluster(
-            &json!({"leader": null, "members/a": null, "config": {"synchronous_mode": "quorum"},
-            "sync": {"leader": "a", "sync_standby": "b,c", "quorum": 1}, "members/c": {"receive_lsn": position, "replay_lsn": position}}),
-        );
-        let report = MemberReport::parse(&json!({"rule": "following-blind"}));
-        facts.reports.insert("c".into(), Ok(report));
-        WayOut::of(&facts).expect("no leader")
-    };
-    assert_eq!(way_out(9_000_001), WayOut::Reconnect("c".into()));
-    assert!(matches!(way_out(8), WayOut::Failover { .. }));
-}
-
-#[test]
-fn in_pause_a_restart_is_advised_only_for_the_last_leaders_data() {
-    let is_advised = |role: &str, timeline: u32| {
-        let record = json!({"v": 1, "epoch": 1, "owner": "a", "session": "s", "seq": 7, "state": "released",
-            "l_ms": 2500, "w_ms": 2900, "members": ["a", "b", "c"]});
-        let mut facts = cluster(
-            &json!({"leader": null, "config": {"pause": true}, "record": record,
-            "history": [[1, 100, "no recovery target specified"]],
-            "members/a": {"state": "stopped", "role": role}, "members/b": {"timeline": timeline}}),
-        );
-        let report = MemberReport::parse(&json!({"rule": "paused-down"}));
-        facts.reports.insert("a".into(), Ok(report));
-        verdict::failover_line(&facts).contains("gardenctl restart demo a")
-    };
-    assert!(is_advised("primary", 2));
-    assert!(!is_advised("uninitialized", 2));
-    assert!(!is_advised("primary", 3), "etcd was restored");
-}
-
-#[test]
-fn a_leader_that_has_returned_empty_is_not_called_lost() {
-    let empty = json!({"state": "stopped", "role": "uninitialized", "xlog_location": null});
-    let behind = json!({"receive_lsn": 1, "replay_lsn": 1});
-    let facts = cluster(
-        &json!({"leader": null, "sync": {"leader": "a"}, "members/a": empty, "members/b": behind, "members/c": null}),
-    );
-    let line = verdict::failover_line(&facts);
-    assert!(
-        line.contains("of a is empty") && line.contains("--candidate b"),
-        "{line}"
-    );
-    let way_out = WayOut::of(&facts).expect("nobody leads").text(&facts);
-    assert!(way_out.ends_with("commits may be lost"), "{way_out}");
 }
 
 #[test]

@@ -1,13 +1,14 @@
 //! Describes the state of the cluster and the failover forecast in sentences.
 
 use super::forecast::{self, Blocker, Forecast, Loss};
-use super::problems::LEAVE_PAUSED;
-use super::{Facts, Severity, WayOut};
+use super::way_out::{self, Goal};
+use super::{Facts, Severity};
 use crate::rest::cluster::is_promoting;
 use crate::rest::live::SILENT;
 use proto::config::Tags;
 use proto::core::judge::slots;
-use proto::dcs::{Initialize, MemberRecord, Trouble};
+use proto::core::reason::with_advice;
+use proto::dcs::{MemberRecord, Trouble};
 use proto::ids::MemberName;
 use std::collections::BTreeSet;
 
@@ -135,88 +136,62 @@ pub(super) fn cost(loss: Loss) -> String {
 
 /// Why no member can take over, and what to do.
 fn blocked(facts: &Facts, blocker: Blocker) -> String {
-    let action = remedy(facts, blocker);
+    let fact = match blocker {
+        Blocker::NoStandby | Blocker::NoCandidate => String::from("No member can take over"),
+        _ => format!("No member can take over, because {blocker}"),
+    };
+    with_steps(facts, with_advice(&fact, remark(facts, blocker)), blocker)
+}
+
+/// What an operator must know about the condition that prevents a failover, apart from the steps of [`way_out`].
+fn remark(facts: &Facts, blocker: Blocker) -> Option<&'static str> {
     match blocker {
-        Blocker::NoStandby | Blocker::NoCandidate => format!("No member can take over. {action}"),
-        _ => format!("No member can take over, because {blocker}. {action}"),
+        Blocker::EtcdUnavailable => Some("Restore etcd; PostgreSQL needs no action"),
+        Blocker::EtcdQuorum => {
+            Some("Start the etcd servers that are down, or add servers on other machines")
+        }
+        Blocker::EtcdFull => Some("`gardenctl doctor` shows how to free space"),
+        Blocker::RecordUnreadable => {
+            way_out::has_primary(facts).then_some("Correct or delete the key")
+        }
+        Blocker::Paused => None,
+        Blocker::Forgotten => Some("Only the last leader resumes by itself"),
+        Blocker::NoStandby | Blocker::NoCandidate if facts.are_all_empty() => {
+            Some("No member has data")
+        }
+        Blocker::NoStandby | Blocker::NoCandidate => {
+            let all_run = !facts.keepers().is_empty() && facts.stopped_keepers().is_empty();
+            all_run.then_some(
+                "The last leader runs, but is not elected, as after a restore of its data",
+            )
+        }
     }
 }
 
-/// Advice for the operator on the condition that prevents a failover.
-fn remedy(facts: &Facts, blocker: Blocker) -> String {
-    match blocker {
-        Blocker::EtcdUnavailable => String::from("Restore etcd; PostgreSQL needs no action"),
-        Blocker::EtcdQuorum => {
-            String::from("Start the etcd servers that are down, or add servers on other machines")
-        }
-        Blocker::EtcdFull => String::from("`gardenctl doctor` shows how to free space"),
-        Blocker::RecordUnreadable => String::from("Correct or delete the key"),
-        Blocker::Paused if facts.is_moving_from_v2() => String::from(LEAVE_PAUSED),
-        Blocker::Paused if facts.leader().is_none() => match WayOut::stopped_in_pause(facts) {
-            Some(name) => format!(
-                "Run `gardenctl restart {0} {name}` first, because {name} has led last. Then `gardenctl resume {0}` ends the pause",
-                facts.scope
-            ),
-            None => format!(
-                "Make sure that PostgreSQL of the last leader is down, then run `gardenctl resume {} --old-primary-is-down` to end the pause",
-                facts.scope
-            ),
-        },
-        Blocker::Paused => format!("`gardenctl resume {}` ends the pause", facts.scope),
-        Blocker::Forgotten => {
-            let best = most_advanced(facts, forecast::candidates(facts));
-            let by_hand = best.map(|best| format!(". If it is lost, run {}", by_hand(facts, best)));
-            format!(
-                "Only the last leader resumes by itself{}",
-                by_hand.unwrap_or_default()
-            )
-        }
-        Blocker::NoStandby | Blocker::NoCandidate
-            if matches!(facts.view.initialize, Some(Initialize::Bootstrapping(_))) =>
-        {
-            String::from("Wait until the cluster has been created")
-        }
-        Blocker::NoStandby | Blocker::NoCandidate if facts.are_all_empty() => {
-            format!("No member has data, so {}", WayOut::BeginAgain.text(facts))
-        }
-        Blocker::NoStandby | Blocker::NoCandidate if facts.are_keepers_empty() => {
-            let action = match advised(facts) {
-                Some(best) => format!(
-                    "run {}; the last commits may be lost",
-                    by_hand(facts, &best)
-                ),
-                None => String::from("start a member that has the data"),
-            };
-            format!(
-                "The data directory of {} is empty. Mount its disk, or else {action}",
-                facts.stopped_keepers().join(" and ")
-            )
-        }
-        Blocker::NoStandby | Blocker::NoCandidate => {
-            let by_hand = advised(facts).map(|best| {
-                let command = by_hand(facts, &best);
-                format!(". If that is impossible, run {command}; the last commits may be lost")
-            });
-            match with_all_commits(facts) {
-                Some(names) => format!("Start {names} again{}", by_hand.unwrap_or_default()),
-                None => String::from(
-                    "The last leader runs, but is not elected, as after a restore of its data. Choose the member whose \
-                     data you want with `gardenctl failover --candidate NAME`; what only others have is lost",
-                ),
-            }
-        }
-    }
+/// Appends the steps that remove this condition, unless its [`remark`] says all.
+fn with_steps(facts: &Facts, text: String, blocker: Blocker) -> String {
+    let goal = match blocker {
+        Blocker::EtcdUnavailable | Blocker::EtcdQuorum | Blocker::EtcdFull => return text,
+        Blocker::Paused => Goal::EndOfPause,
+        _ if way_out::has_primary(facts) => return text,
+        _ => Goal::Writes,
+    };
+    format!("{text}. {}", way_out::advice(facts, goal))
 }
 
 /// The text after `Failover:` in `gardenctl explain`, without a final full stop. Scripts match its phrases, so it is
-/// worded differently from the status page.
+/// worded differently from the status page. It omits the steps that restore writes, which precede it.
 pub fn failover_line(facts: &Facts) -> String {
     let forecast = Forecast::of(facts);
-    if let Some(why) = impossible(facts, &forecast) {
-        return why;
+    match impossible(facts, &forecast) {
+        Some((why, blocker)) if way_out::has_primary(facts) => {
+            return with_steps(facts, why, blocker);
+        }
+        Some((why, _)) => return why,
+        None => {}
     }
     let Some(leader) = facts.leader() else {
-        return no_leader_line(facts);
+        return why_no_leader(facts, &forecast);
     };
     if leader_fails(facts) {
         return format!(
@@ -249,22 +224,30 @@ pub fn failover_line(facts: &Facts) -> String {
 /// What `gardenctl` prints for a cluster without a leader, without a final full stop. Scripts match its phrases.
 pub fn no_leader_line(facts: &Facts) -> String {
     let forecast = Forecast::of(facts);
-    if let Some(why) = impossible(facts, &forecast) {
+    let why = why_no_leader(facts, &forecast);
+    match forecast {
+        Forecast::None(blocker) => with_steps(facts, why, blocker),
+        Forecast::Ready { .. } | Forecast::Unknown => why,
+    }
+}
+
+fn why_no_leader(facts: &Facts, forecast: &Forecast) -> String {
+    if let Some((why, _)) = impossible(facts, forecast) {
         return format!("nobody leads, and a failover is {why}");
     }
-    let Forecast::None(blocker) = forecast else {
-        return format!("nobody leads. {}", without_leader(facts, &forecast));
+    let Forecast::None(blocker) = *forecast else {
+        return format!("nobody leads. {}", without_leader(facts, forecast));
     };
     let fact = match blocker {
         Blocker::Forgotten => "etcd has forgotten this cluster",
         _ => "nobody leads, and no member can take over",
     };
-    format!("{fact}. {}", remedy(facts, blocker))
+    with_advice(fact, remark(facts, blocker))
 }
 
 /// Completes "a failover is …" if the reason that prevents a failover does not depend on the
 /// members.
-fn impossible(facts: &Facts, forecast: &Forecast) -> Option<String> {
+fn impossible(facts: &Facts, forecast: &Forecast) -> Option<(String, Blocker)> {
     let Forecast::None(blocker) = *forecast else {
         return None;
     };
@@ -276,7 +259,7 @@ fn impossible(facts: &Facts, forecast: &Forecast) -> Option<String> {
         Blocker::Paused => format!("switched off, because {blocker}"),
         Blocker::Forgotten | Blocker::NoStandby | Blocker::NoCandidate => return None,
     };
-    Some(format!("{fact}. {}", remedy(facts, blocker)))
+    Some((with_advice(&fact, remark(facts, blocker)), blocker))
 }
 
 /// Which member replaces a leader that is not working and still holds the lock; without a final full stop.
@@ -288,10 +271,11 @@ pub fn successor(facts: &Facts) -> String {
         Forecast::None(blocker) => return blocked(facts, blocker),
         Forecast::Unknown => return format!("Repair {leader}: {UNKNOWN}"),
     };
-    let (Some(first), who) = (names.first(), either(&names)) else {
-        let manual = advised(facts).map_or("", |_| ". Only a manual failover can replace it");
+    let (failover, who) = (way_out::failover(facts), either(&names));
+    if names.is_empty() {
+        let manual = failover.map_or("", |_| ". Only a manual failover can replace it");
         return format!("No member can take over, so repair {leader}{manual}");
-    };
+    }
     let record = facts.leader_record();
     let Some(record) = record.filter(|record| record.state.as_deref() != Some(SILENT)) else {
         let seconds = forecast::patience(facts);
@@ -299,10 +283,12 @@ pub fn successor(facts: &Facts) -> String {
             "{who} takes over within about {seconds} s, unless {leader} recovers first"
         );
     };
-    // Suggest a manual command, because the leader's agent responds and keeps renewing the lease
-    // even though its PostgreSQL is not working.
-    let advised = advised(facts).filter(|name| names.contains(name));
-    let command = by_hand(facts, advised.as_ref().unwrap_or(first));
+    // Suggest a manual command, because the leader's agent responds and keeps renewing the lease even though its
+    // PostgreSQL is not working. One that needs a check, or names a member that is not eligible, is left to `explain`.
+    let plain = failover.filter(|(name, step)| names.contains(name) && step.verify.is_none());
+    let Some(command) = plain.map(|(_, step)| step.command(&facts.scope)) else {
+        return format!("{who} could take over; `gardenctl explain` ends with the next step");
+    };
     let limit = facts.config.native.primary_stall_timeout;
     match record.trouble.is_some_and(Trouble::is_outage) && limit.0 > 0 {
         true => format!(
@@ -329,40 +315,6 @@ fn without_leader(facts: &Facts, forecast: &Forecast) -> String {
         ),
         Forecast::None(blocker) => blocked(facts, *blocker),
         Forecast::Unknown => format!("At the moment {UNKNOWN}"),
-    }
-}
-
-/// The candidate of the way out, so that the forecast does not advise a second one.
-fn advised(facts: &Facts) -> Option<MemberName> {
-    match WayOut::of(facts)? {
-        WayOut::Failover { candidate, .. } => Some(candidate),
-        _ => None,
-    }
-}
-
-fn by_hand(facts: &Facts, name: &MemberName) -> String {
-    format!("`gardenctl failover {} --candidate {name}`", facts.scope)
-}
-
-/// The member that would lose the fewest commits. A newer timeline counts more than any position.
-fn most_advanced<'f>(facts: &Facts, names: Vec<&'f MemberName>) -> Option<&'f MemberName> {
-    names.into_iter().max_by_key(|name| {
-        let record = facts.view.member(name);
-        record.map(|record| (record.timeline, record.position()))
-    })
-}
-
-/// Names the members that may have all acknowledged commits: the last leader and those of its synchronous
-/// standbys that do not run. `None` if all of them run.
-fn with_all_commits(facts: &Facts) -> Option<String> {
-    let mut names = facts.stopped_keepers();
-    names.retain(|name| !facts.lacks_data(name));
-    match names.as_slice() {
-        [] => facts
-            .keepers()
-            .is_empty()
-            .then(|| String::from("the last leader")),
-        names => Some(names.join(" or ")),
     }
 }
 

@@ -70,6 +70,8 @@ pub struct Checks {
     pub changed_at: T,
     /// A member could not detect that etcd was restored from a snapshot.
     pub forgotten: bool,
+    /// An operator's failover is under way that may lose synchronous commits, also those that are still to come.
+    pub accepts_loss: bool,
     /// An operator has taken a member out of `/failsafe`.
     pub list_shrank: bool,
     /// The primary that must stay writable while etcd is out of space.
@@ -88,6 +90,11 @@ pub struct Checks {
 }
 
 impl Checks {
+    /// The node that most recently became writable.
+    pub fn last_primary(&self) -> Option<usize> {
+        self.latest
+    }
+
     /// The system identifier of the cluster, once it is bootstrapped.
     pub fn system(&self) -> Option<String> {
         self.systems.first().cloned()
@@ -410,6 +417,7 @@ impl World {
             && !self.checks.hand_made.contains(&self.commits[commit].branch);
         let excused =
             (self.excused(n) && !is_alone) || self.overstays(n) || self.may_be_confirmed_falsely(n);
+        let excused = excused || self.checks.accepts_loss;
         if !strict || self.checks.forgotten || excused || self.is_stranger(n) {
             return;
         }

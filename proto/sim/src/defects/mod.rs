@@ -41,6 +41,19 @@ pub const OPEN: &[Defect] = &[
         fatal: true,
         schedule: schedules::member_joins_an_emptied_etcd,
     },
+    Defect {
+        name: "a restarted standby does not follow a primary without its agent",
+        symptoms: &["L11:"],
+        cause: |w| {
+            let is_alone = |n: &usize| w.nodes[*n].pg.writable();
+            let is_apart = |n: usize| w.is_fit(n) && w.nodes[n].pg.conn.is_none();
+            w.config.synchronous_node_count > 1
+                && w.checks.started_alone.iter().any(is_alone)
+                && (0..w.nodes.len()).any(is_apart)
+        },
+        fatal: true,
+        schedule: schedules::standby_restarts_without_leader,
+    },
 ];
 
 /// The open defect that has caused this failure.

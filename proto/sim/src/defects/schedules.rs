@@ -184,3 +184,18 @@ pub fn slow_promotions(nodes: usize, sync: &'static str) -> Plan {
     plan.conditions.promotion = 70 * SEC;
     plan
 }
+
+/// Commits wait for both standbys, and the primary runs without its agent.
+pub fn standby_restarts_without_leader() -> Plan {
+    let faults = [
+        (Pause, LEADER, 0, 15_000),
+        (PgCrash, LEADER, 1_000, 1),
+        (StartedAlone, LEADER, 4_000, 200_000),
+        (PgCrash, FIRST, 25_000, 1),
+    ];
+    let shape = Shape {
+        count: 2,
+        ..trio("quorum")
+    };
+    Plan::written(shape, &faults)
+}

@@ -253,7 +253,7 @@ impl World {
         }
     }
 
-    pub(super) fn power(&mut self, n: usize, begins: bool) {
+    pub fn power(&mut self, n: usize, begins: bool) {
         if begins {
             self.nodes[n].powered = false;
             self.relink();

@@ -1,7 +1,7 @@
 //! What holds during a whole schedule, and is never repaired: the size of the database and the distance of a member.
 
 use super::super::clock::{MS, SEC, T};
-use super::Lasting;
+use super::{Lasting, Operator};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Conditions {
@@ -14,6 +14,7 @@ pub struct Conditions {
     pub unattended: bool,
     /// The last faults are never repaired, and an operator must restore writes.
     pub stranded: bool,
+    pub operator: Operator,
     /// How long the hosts may need to kill PostgreSQL, if they are slow. Otherwise zero.
     pub fencing: T,
     /// Clients dirty buffers as fast as a checkpoint writes them.
@@ -48,6 +49,7 @@ impl Conditions {
             impatient: rng.clone().fork().fork().bool(),
             rejecting: rng.clone().fork().fork().fork().u32(0..4) == 0,
             stranded: rng.clone().u32(0..8) == 0,
+            operator: Operator::random(&mut rng.clone().fork().fork().fork().fork()),
             fencing: match rng.clone().fork().u64(0..60) {
                 seconds @ 1..=5 => seconds * SEC,
                 _ => 0,

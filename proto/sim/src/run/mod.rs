@@ -15,6 +15,7 @@ pub use conditions::Conditions;
 pub use lasting::{Archive, Crowd, Lasting};
 pub use plan::Plan;
 pub use shape::Shape;
+pub use stranded::{FAILOVER_EXCLUDED, Operator, STEPS};
 
 use super::clock::{SEC, T, nanos};
 use super::faults::{Fault, Kind};

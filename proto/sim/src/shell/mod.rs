@@ -55,6 +55,8 @@ pub struct Agent {
     pub m: Memory,
     pub s: Settings,
     pub standing: Option<Standing>,
+    /// The cause that the last decision reports.
+    pub cause: Option<proto::core::reason::Cause>,
     pub wake_tok: u64,
     pub probe_tok: u64,
     probe_every: Duration,
@@ -134,6 +136,7 @@ impl World {
             m: Memory::at_start(now),
             s,
             standing: None,
+            cause: None,
             wake_tok: 0,
             probe_tok: 0,
             probe_every: Duration::from_secs(1),
@@ -295,6 +298,7 @@ impl World {
             .clone()
             .filter(|_| !patroni && !first_version);
         agent.standing = Some(decision.standing);
+        agent.cause = decision.reason.cause();
         agent.keeper.progress = agent.o.now;
         agent.probe_every = decision.probe_every;
         agent.wake_tok += 1;

@@ -1,5 +1,6 @@
 //! Simulated clusters: written scenarios, random schedules, and known mistakes that the schedules must find.
 
+mod advice;
 mod calm;
 mod checkpointer;
 mod coincidences;

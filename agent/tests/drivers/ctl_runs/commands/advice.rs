@@ -121,6 +121,38 @@ async fn the_doctor_names_slots_that_a_failover_would_lose_and_a_paused_replay()
     assert!(said.contains("WAL replay is paused"), "{said}");
 }
 
+/// The leader is then a Patroni whose lock the agents cannot see, so `resume` could give a second primary.
+#[tokio::test]
+async fn no_refusal_hints_at_resume_during_a_migration_from_the_v2_store() {
+    let stage = usual().await;
+    let ours = format!(
+        r#"{{"api_url":"{}","state":"running","role":"replica","garden":{{"protocol":1,"record":true,"fence":true}}}}"#,
+        stage.agents.api_url("gd-b")
+    );
+    let changes = [("config", r#"{"pause":true}"#), ("members/gd-b", &ours)];
+    stage.put(&stage.usual_but(&changes)).await;
+    for (rule, is_moving) in [("paused-following", false), ("lives-in-v2", true)] {
+        let report = format!(r#"{{"rule": "{rule}"}}"#);
+        stage.agents.answer("gd-b", "GET /garden", 200, &report);
+        for line in [
+            "roll",
+            "restart demo --force --scheduled 2099-01-01",
+            "switchover --force --candidate gd-b --scheduled 2099-01-01",
+            "list",
+            "explain",
+            "doctor",
+        ] {
+            let outcome = stage.gardenctl(&Vec::from_iter(line.split(' ')), "");
+            let said = format!("{}{}", outcome.stdout, outcome.stderr);
+            let hints = (
+                said.contains("gardenctl resume"),
+                said.contains("`migrate-node` does"),
+            );
+            assert_eq!(hints, (!is_moving, is_moving), "{line}: {said}");
+        }
+    }
+}
+
 /// The default leader lease is shorter than Patroni's, so machines that freeze during snapshots may see new failovers.
 #[tokio::test]
 async fn doctor_warns_a_patroni_cluster_of_the_shorter_lease() {

@@ -102,9 +102,12 @@ async fn explain_suggests_a_manual_failover_after_etcd_was_wiped() {
     keys.retain(|(key, _)| key.starts_with("members/"));
     stage.put(&keys).await;
     let outcome = stage.gardenctl(&["explain"], "");
-    let line = "etcd has forgotten this cluster. Only the last leader resumes by itself. If it is lost, \
-        run `gardenctl failover demo --candidate gd-a`.";
-    assert!(outcome.stdout.contains(line), "{}", outcome.stdout);
+    for line in [
+        "start the last leader. If that is impossible, run `gardenctl failover demo --candidate gd-a`.",
+        "etcd has forgotten this cluster. Only the last leader resumes by itself.",
+    ] {
+        assert!(outcome.stdout.contains(line), "{}", outcome.stdout);
+    }
 }
 
 /// Makes the agents answer as in a healthy cluster.
