@@ -8,6 +8,7 @@ use crate::rest::cluster::host_and_port;
 use proto::config::ClusterConfig;
 use proto::core::judge::failsafe::{self, Members};
 use proto::dcs::ClusterView;
+use proto::ids::MemberName;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -69,7 +70,11 @@ impl Target {
 
 /// The members, including the lost ones: a target that disappears raises no alert.
 #[derive(Clone, Debug, Default)]
-pub struct Roster(Members);
+pub struct Roster {
+    members: Members,
+    /// `/forgotten` at the last update. An old entry does not concern a later member with the same name.
+    forgotten: BTreeMap<MemberName, u64>,
+}
 
 impl Roster {
     /// Takes the members from the keys. With `failsafe_mode` set, etcd does not keep the address of a member whose key
@@ -81,17 +86,20 @@ impl Roster {
         // Patroni as the leader also removes such members.
         let has_patroni = (view.members.values()).any(|one| one.record.capabilities.is_none());
         if config.failsafe_mode.is_some() || has_patroni || view.failsafe.is_none() {
-            let mut lost = std::mem::take(&mut self.0);
-            lost.retain(|name, _| !members.contains_key(name));
+            let mut lost = std::mem::take(&mut self.members);
+            lost.retain(|name, _| {
+                !members.contains_key(name) && view.forgotten.get(name) <= self.forgotten.get(name)
+            });
             members.extend(lost.into_iter().take(LOST_MAX));
         }
-        self.0 = members;
+        self.members = members;
+        self.forgotten.clone_from(&view.forgotten);
     }
 
     /// The targets of these members, and of the etcd servers with these client URLs.
     pub fn targets<'u>(&self, etcd: impl IntoIterator<Item = &'u str>) -> BTreeSet<Target> {
         let mut targets = BTreeSet::new();
-        for url in self.0.values() {
+        for url in self.members.values() {
             let Some((host, port)) = host_and_port(url) else {
                 continue;
             };
@@ -197,9 +205,15 @@ mod tests {
             ..ClusterConfig::default()
         };
         let mut roster = Roster::default();
-        roster.update(&view(&["a", "b"], &["a", "b"]), &config);
-        roster.update(&view(&["a"], &["a"]), &config);
-        assert_eq!(addresses(&roster, &[], Job::Agent), ["a:8008", "b:8008"]);
+        let mut update = |running: &[&str], stamp: u64| {
+            let mut keys = view(running, running);
+            keys.forgotten.insert("b".into(), stamp);
+            roster.update(&keys, &config);
+            addresses(&roster, &[], Job::Agent)
+        };
+        update(&["a", "b"], 1);
+        assert_eq!(update(&["a"], 1), ["a:8008", "b:8008"]);
+        assert_eq!(update(&["a"], 2), ["a:8008"]);
     }
 
     #[test]
