@@ -103,13 +103,19 @@ pub fn not_applied(document: &Map<String, Value>, in_force: &Map<String, Value>)
 /// The keys that were added, removed or changed, as `edit-config --set` spells them. Without values, which may be passwords.
 pub fn changed_keys(old: &Map<String, Value>, new: &Map<String, Value>) -> Vec<String> {
     let keys: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
-    let below = |key: &String| match (old.get(key), new.get(key)) {
-        (old, new) if old == new => Vec::new(),
-        (Some(Value::Object(old)), Some(Value::Object(new))) => {
-            let inner = changed_keys(old, new).into_iter();
-            inner.map(|inner| format!("{key}.{inner}")).collect()
+    let below = |key: &String| {
+        let inner = match (old.get(key), new.get(key)) {
+            (old, new) if old == new => return Vec::new(),
+            (Some(Value::Object(old)), Some(Value::Object(new))) => changed_keys(old, new),
+            (Some(Value::Object(only)), None) | (None, Some(Value::Object(only))) => {
+                changed_keys(&Map::new(), only)
+            }
+            _ => Vec::new(),
+        };
+        match inner.is_empty() {
+            true => vec![key.clone()],
+            false => inner.iter().map(|inner| format!("{key}.{inner}")).collect(),
         }
-        _ => vec![key.clone()],
     };
     keys.into_iter().flat_map(below).collect()
 }
@@ -136,6 +142,8 @@ mod tests {
             changed_keys(&map(old), &map(new)),
             ["pause", "postgresql.parameters.b", "slots"]
         );
+        let section = map(json!({"garden": {"patience": "3s"}}));
+        assert_eq!(changed_keys(&Map::new(), &section), ["garden.patience"]);
     }
 
     #[test]
