@@ -33,6 +33,7 @@ mod backup;
 mod checkup;
 pub mod cli;
 mod copy;
+mod events;
 pub mod fuzz_entry;
 pub mod hangup;
 pub mod journal;

@@ -219,6 +219,7 @@ async fn run(cli: Cli) -> CtlResult<()> {
         Command::DemoteCluster(args) => pause::demote(session, args).await,
         Command::PromoteCluster(args) => pause::promote(session, args).await,
         Command::Timeline(args) => timeline::timeline(session, args).await,
+        Command::Events(args) => reports::events::events(session, args).await,
         Command::Lost(args) => lost::lost(session, args).await,
         Command::Explain(args) => explain::explain(session, args).await,
         Command::Doctor(args) => doctor::doctor(session, args).await,

@@ -209,6 +209,11 @@ impl Etcd {
         self.inner.view.current()
     }
 
+    /// The keys as they were last watched, however long ago.
+    pub fn last_watched(&self) -> Snapshot {
+        self.inner.view.lock().keys.snapshot().clone()
+    }
+
     /// What this leader saw in etcd at its last lease check; `None` if that check failed or none has run.
     pub fn reading(&self) -> Option<Reading> {
         self.inner.view.own_reading()

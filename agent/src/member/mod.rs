@@ -187,6 +187,7 @@ struct Member {
     watchdog: crate::watchdog::Watchdog,
     rest: Option<RestHandle>,
     journal: Journal,
+    events: crate::events::Recorder,
     published: watch::Sender<Arc<Published>>,
     done: mpsc::Sender<Done>,
 
@@ -307,6 +308,7 @@ impl Member {
         self.memory = memory;
         self.etcd.keeper().progress();
         self.publish(&decision, began);
+        (self.events).note(&self.settings.me, &self.observation, &decision);
         self.report_shutdown();
         decision
     }

@@ -9,6 +9,7 @@ use super::tenure::Deadlines;
 use super::{DONE_MAX, Done, Ending, Inputs, Member, signals};
 use crate::alarm::Alarm;
 use crate::clock;
+use crate::events::Recorder;
 use crate::guardian::GuardianError;
 use crate::guardian::{AttachOptions, GuardianClient, GuardianEvent, Hello, is_used_elsewhere};
 use crate::journal::Journal;
@@ -317,6 +318,7 @@ fn assemble(parts: Parts) -> (Member, Channels) {
     let (done, done_events) = mpsc::channel(DONE_MAX);
     let deadlines = Deadlines::connect(&parts.etcd, &parts.guardian, cluster.subscribe());
     let member = Member {
+        events: Recorder::spawn(&context.data_dir(), &parts.etcd, &parts.peers, &published),
         addresses: Comparer::spawn(parts.etcd.client().clone()),
         past: Past::open(&context.data_dir(), &settings.dynamic),
         observation: Observation::default(),

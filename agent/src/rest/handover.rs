@@ -3,15 +3,15 @@
 
 use super::answer::Answer;
 use super::extract::{Body, Now};
-use super::shared::Shared;
+use super::shared::{Caller, Shared};
 use crate::clock;
-use axum::extract::State;
+use axum::extract::{Extension, State};
 use garden_report::rest::requests::Reply;
 use garden_report::rest::{HandoverKind, HandoverRequest, Published};
 use proto::config::ClusterConfig;
 use proto::core::judge::defaults;
 use proto::dcs::txn::TxnOutcome;
-use proto::dcs::{ClusterView, Compare, Key, Op, Txn};
+use proto::dcs::{ClusterView, Compare, FailoverRecord, Key, Op, Txn};
 use proto::ids::{MemberName, Revision};
 use proto::lease::peer::ClusterIdentity;
 use serde_json::{Map, Value};
@@ -24,19 +24,21 @@ const CANDIDATE_LIMIT: Duration = Duration::from_secs(2);
 /// `POST /switchover`.
 pub(super) async fn switchover(
     State(shared): State<Arc<Shared>>,
+    Extension(caller): Extension<Caller>,
     Now(published): Now,
     Body(body): Body,
 ) -> Answer {
-    request(&shared, &published, HandoverKind::Switchover, &body).await
+    request(&shared, &published, HandoverKind::Switchover, &body, caller).await
 }
 
 /// `POST /failover`.
 pub(super) async fn failover(
     State(shared): State<Arc<Shared>>,
+    Extension(caller): Extension<Caller>,
     Now(published): Now,
     Body(body): Body,
 ) -> Answer {
-    request(&shared, &published, HandoverKind::Failover, &body).await
+    request(&shared, &published, HandoverKind::Failover, &body, caller).await
 }
 
 /// Handles a switchover or failover request. When etcd does not respond, the connection is closed
@@ -46,6 +48,7 @@ async fn request(
     published: &Published,
     kind: HandoverKind,
     body: &Map<String, Value>,
+    caller: Caller,
 ) -> Answer {
     log(kind, body);
     let limit = shared.etcd_limit();
@@ -64,7 +67,12 @@ async fn request(
             "received a failover request that names a leader: treating it as a switchover"
         );
     }
-    match carry_out(shared, &request, &view, config).await {
+    let named = body.get("by").and_then(Value::as_str);
+    let by = match named.filter(|by| !by.is_empty()) {
+        Some(by) => by.to_owned(),
+        None => format!("{} (REST)", caller.address),
+    };
+    match carry_out(shared, &request, &by, &view, config).await {
         Ok(reply) | Err(reply) => reply.into(),
     }
 }
@@ -97,6 +105,7 @@ fn printable(text: &str) -> String {
 async fn carry_out(
     shared: &Shared,
     request: &HandoverRequest,
+    by: &str,
     view: &ClusterView,
     config: &ClusterConfig,
 ) -> Result<Reply, Reply> {
@@ -126,7 +135,8 @@ async fn carry_out(
             return Err(refusal);
         }
     }
-    let txn = Txn::always(vec![Op::put(Key::Failover, request.to_value())]);
+    let value = FailoverRecord::signed(request.to_value(), Some(by));
+    let txn = Txn::always(vec![Op::put(Key::Failover, value)]);
     let outcome = shared.state.etcd.commit(&txn, shared.etcd_limit()).await;
     let TxnOutcome::Committed(written) = outcome else {
         return Err(request.kind.not_written());

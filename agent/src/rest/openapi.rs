@@ -103,9 +103,9 @@ fn body(known: &Operation) -> Value {
     let flag = json!({"type": "boolean"});
     let properties = match known.segment {
         "switchover" => {
-            json!({"leader": text, "candidate": text, "scheduled_at": any, "now": flag, "wait": flag, "drop_logical_slots": flag})
+            json!({"leader": text, "candidate": text, "scheduled_at": any, "now": flag, "wait": flag, "drop_logical_slots": flag, "by": text})
         }
-        "failover" => json!({"candidate": text, "wait": flag}),
+        "failover" => json!({"candidate": text, "wait": flag, "by": text}),
         "restart" => json!({
             "schedule": text, "role": {"enum": ["primary", "standby_leader", "replica"]},
             "postgres_version": text, "timeout": any, "restart_pending": flag, "now": flag, "wait": flag,

@@ -188,6 +188,8 @@ pub(super) async fn records(reader: Reader, State(shared): State<Arc<Shared>>) -
         let text = json!(reader.shown(document)).to_string();
         texts.insert(Key::Config.to_string(), text.into());
     }
+    let events = shared.state.etcd.events().texts().into_iter();
+    texts.extend(events.map(|(key, text)| (key.to_string(), text.into())));
     let doc = json!({"age_seconds": age, "records": texts});
     Answer::json(200, to_text(&doc))
 }

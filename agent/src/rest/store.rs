@@ -3,6 +3,7 @@
 use crate::lease::Etcd;
 use garden_client::etcd::EtcdClient;
 use garden_client::http::Stream;
+use garden_report::events::Log;
 use proto::dcs::txn::TxnOutcome;
 use proto::dcs::{Snapshot, Txn};
 use proto::ids::MemberName;
@@ -21,6 +22,11 @@ pub trait Store: Send + Sync {
 
     /// Reads everything, linearizably, within `limit`. `None`: etcd did not respond.
     fn read(&self, limit: Duration) -> StoreFuture<'_, Option<Snapshot>>;
+
+    /// The cluster's events, as this member last saw them. Nothing is sent to etcd.
+    fn events(&self) -> Log {
+        Log::default()
+    }
 
     /// What this leader last saw in etcd. Other members use it to confirm that their watches are up to date.
     fn reading(&self) -> Option<String> {
@@ -50,6 +56,10 @@ impl Store for Etcd {
 
     fn read(&self, limit: Duration) -> StoreFuture<'_, Option<Snapshot>> {
         Box::pin(async move { self.client().read(limit).await.ok() })
+    }
+
+    fn events(&self) -> Log {
+        Log::read(&self.last_watched())
     }
 
     fn reading(&self) -> Option<String> {

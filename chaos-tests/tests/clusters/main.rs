@@ -14,6 +14,7 @@ mod doctor;
 mod doors;
 mod emergencies;
 mod etcd_outage;
+mod events;
 mod failover;
 mod guarantees;
 mod large;

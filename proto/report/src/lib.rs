@@ -1,5 +1,5 @@
 //! What garden-agent reports to clients and operators: the requests and responses of the [`rest`] API, [`metrics`], the
-//! [`overview`] behind `explain`, `doctor` and the status page, the [`cluster_table`], [`lost`] commits,
+//! [`overview`] behind `explain`, `doctor` and the status page, the [`cluster_table`], [`lost`] commits, [`events`],
 //! and the state of [`backup`]s.
 //!
 //! This crate is pure, like `garden-proto`. It is separate because the decision rules do not use it: it needs no
@@ -8,6 +8,7 @@
 pub mod backup;
 pub mod cluster_table;
 pub mod copy;
+pub mod events;
 pub mod lost;
 pub mod metrics;
 pub mod overview;

@@ -48,6 +48,8 @@ pub enum Key {
     Backup,
     /// Not in Patroni: the token by which a backup repository knows the cluster that writes to it. No rule reads it.
     BackupToken,
+    /// Not in Patroni: a part of the list behind `gardenctl events`. No rule reads it.
+    Events(String),
 }
 
 impl fmt::Display for Key {
@@ -72,6 +74,7 @@ impl fmt::Display for Key {
             Self::Rehearsal => f.write_str("rehearsal"),
             Self::Backup => f.write_str("backup"),
             Self::BackupToken => f.write_str("backup_token"),
+            Self::Events(part) => write!(f, "events/{part}"),
             Self::Fence(name) => write!(f, "fence/{name}"),
         }
     }
@@ -86,6 +89,9 @@ impl Key {
         }
         if let Some(rest) = suffix.strip_prefix("fence/") {
             return named(rest).map(Self::Fence);
+        }
+        if let Some(rest) = suffix.strip_prefix("events/") {
+            return named(rest).map(|_| Self::Events(rest.to_owned()));
         }
         Some(match suffix {
             "leader" => Self::Leader,
@@ -185,6 +191,7 @@ mod tests {
             Key::Rehearsal,
             Key::Backup,
             Key::BackupToken,
+            Key::Events("seen".into()),
             Key::Fence("a".into()),
         ];
         for key in all {

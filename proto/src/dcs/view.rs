@@ -260,7 +260,7 @@ impl ClusterView {
                     .map_err(|_| "expected an object with a number for each member")?;
             }
             Key::Procedure => self.procedure = true,
-            Key::Rehearsal | Key::Backup | Key::BackupToken => {}
+            Key::Rehearsal | Key::Backup | Key::BackupToken | Key::Events(_) => {}
             Key::Hold => self.hold = Some(HoldEntry::parse(value, entry.modified)?),
             Key::Fence(name) => {
                 self.fences

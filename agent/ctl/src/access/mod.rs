@@ -11,6 +11,7 @@ pub mod poolers;
 pub mod preparation;
 pub mod progress;
 pub mod records;
+pub mod requester;
 pub mod requests;
 pub mod session;
 pub mod site_notes;

@@ -2,6 +2,7 @@
 
 use crate::access::cluster::Cluster;
 use crate::access::progress::Progress;
+use crate::access::requester::requester;
 use crate::access::session::Session;
 use crate::args::{Failover, Switchover};
 use crate::error::{CtlError, CtlResult, declined, says};
@@ -58,6 +59,7 @@ struct OperatorRequest {
     old_primary_is_down: bool,
     now: bool,
     drop_logical_slots: bool,
+    by: String,
 }
 
 /// `switchover`.
@@ -102,6 +104,7 @@ pub async fn switchover(session: &Session, args: Switchover) -> CtlResult<()> {
         old_primary_is_down: false,
         now: args.now,
         drop_logical_slots: args.drop_logical_slots,
+        by: requester(None),
     };
     go(session, &cluster, request, force).await
 }
@@ -123,6 +126,7 @@ pub(super) async fn to_preferred(
         old_primary_is_down: false,
         now: args.now,
         drop_logical_slots: args.drop_logical_slots,
+        by: requester(Some("preferred")),
     };
     if !args.force.force {
         console::note(&format!("the candidate is {candidate}"));
@@ -230,6 +234,7 @@ pub async fn failover(session: &Session, args: Failover) -> CtlResult<()> {
         old_primary_is_down: args.old_primary_is_down,
         now: false,
         drop_logical_slots: false,
+        by: requester(None),
     };
     if cluster.leader().is_none() {
         refuse_second_primary(&cluster, &request)?;
@@ -564,6 +569,7 @@ async fn ask(
     }
     if record.capabilities.is_some() {
         body.insert("wait".into(), json!(true));
+        body.insert("by".into(), json!(request.by));
     }
     let send =
         |endpoint| session.demand(name, record, Method::POST, endpoint, Some(to_text(&body)));
@@ -600,6 +606,8 @@ async fn write_key(cluster: &Cluster, request: &OperatorRequest) -> CtlResult<()
             },
         ),
     };
+    let is_read = (cluster.members()).any(|(_, record)| record.capabilities.is_some());
+    let value = FailoverRecord::signed(value, is_read.then_some(request.by.as_str()));
     let txn = Txn::always(vec![Op::put(Key::Failover, value)]);
     cluster.commit(&txn).await.map(|_| ())
 }

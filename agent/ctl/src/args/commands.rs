@@ -402,6 +402,20 @@ pub struct PromoteCluster {
 }
 
 #[derive(Clone, Debug, Args)]
+pub struct Events {
+    /// Cluster. Default: scope in the configuration
+    pub cluster_name: Option<String>,
+    #[command(flatten)]
+    pub group: Group,
+    /// A duration (12h, 2d), a time (22:00, 2027-01-05 22:00), today or yesterday. Default: all events
+    #[arg(long, value_name = "WHEN")]
+    pub since: Option<String>,
+    /// Output format
+    #[arg(short, long, value_enum, default_value = "pretty")]
+    pub format: Format,
+}
+
+#[derive(Clone, Debug, Args)]
 pub struct Timeline {
     /// Cluster. Default: scope in the configuration
     pub cluster_name: Option<String>,

@@ -25,7 +25,7 @@ use std::path::PathBuf;
     version,
     arg_required_else_help = true,
     subcommand_required = true,
-    before_help = "If something is wrong: doctor, explain, list, timeline, lost\nFor maintenance: switchover, roll, edit-config, pause",
+    before_help = "If something is wrong: doctor, explain, list, events, timeline, lost\nFor maintenance: switchover, roll, edit-config, pause",
     // As with patronictl, the last occurrence of an option wins: aliases and wrappers add options of their own.
     args_override_self = true,
     after_help = "Examples:\n  gardenctl -c /etc/garden-agent/patroni.yml list\n  gardenctl doctor\n  gardenctl switchover --help"
@@ -165,6 +165,11 @@ pub enum Command {
     /// Turn a standby cluster into an independent one
     #[command(after_help = "Example:\n  gardenctl promote-cluster demo")]
     PromoteCluster(PromoteCluster),
+    /// Show what has happened: failovers, switchovers, repairs, backups, changed members and settings
+    #[command(
+        after_help = "Examples:\n  gardenctl events --since yesterday\n  gardenctl events --since 12h --format json"
+    )]
+    Events(Events),
     /// Show the steps of the last change of leader, in milliseconds, and the automatic reinits
     #[command(after_help = "Examples:\n  gardenctl timeline\n  gardenctl timeline --all")]
     Timeline(Timeline),

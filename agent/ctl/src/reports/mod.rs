@@ -1,5 +1,6 @@
-//! Commands that describe the cluster: `list`, `topology`, `explain`, `timeline` and `lost`.
+//! Commands that describe the cluster: `list`, `topology`, `explain`, `events`, `timeline` and `lost`.
 
+pub mod events;
 pub mod explain;
 pub mod lost;
 pub mod members;

@@ -6,6 +6,7 @@ use super::wait::{self, Health};
 use crate::access::cluster::Cluster;
 use crate::access::preparation::await_archiver_of;
 use crate::access::progress::Progress;
+use crate::access::requester::requester;
 use crate::access::session::Session;
 use crate::args::Roll;
 use crate::error::{CtlResult, says};
@@ -233,7 +234,7 @@ impl Run<'_> {
                 "correct that, or run the command again, which then restarts the leader in place",
             );
         }
-        let body = json!({ "leader": name, "wait": true, "candidate": fit.first().filter(|_| !harms.is_empty()) });
+        let body = json!({ "leader": name, "wait": true, "by": requester(Some("roll")), "candidate": fit.first().filter(|_| !harms.is_empty()) });
         self.request(cluster, (name, record), "switchover", body)
             .await?;
         self.restarted(cluster, name).await

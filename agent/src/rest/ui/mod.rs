@@ -5,6 +5,7 @@
 mod backups;
 mod change;
 mod collect;
+mod events;
 mod page;
 mod survey;
 
@@ -73,7 +74,8 @@ async fn current(shared: Arc<Shared>, cache: Cache) -> Option<Collection> {
         cached.survey.complete(&shared, &mut facts).await;
         cached.backups.complete(&shared, &mut facts).await;
         let change = cached.journals.last_change(&shared, &mut facts).await;
-        let page = Arc::new(Page::new(&published, &facts, change, clock::wall()));
+        let log = shared.state.etcd.events();
+        let page = Arc::new(Page::new(&published, &facts, change, &log, clock::wall()));
         let ended = clock::now();
         cached
             .last

@@ -1,9 +1,11 @@
 //! What the template `agent/templates/status.html` shows. askama escapes every text but the style sheet and the script.
 
 use super::change::ShownChange;
+use super::events::ShownEvent;
 use askama::Template;
 use base64::Engine;
 use garden_client::http::sibling_url;
+use garden_report::events::Log;
 use garden_report::overview::receipt::LastChange;
 use garden_report::overview::{Facts, Node, Overview, Role};
 use garden_report::rest::Published;
@@ -40,6 +42,7 @@ pub(super) struct Page {
     others: Vec<(MemberName, String)>,
     change: Option<ShownChange>,
     backups: Vec<String>,
+    events: Vec<ShownEvent>,
     collected: String,
     etcd: String,
 }
@@ -65,6 +68,7 @@ impl Page {
         published: &Published,
         facts: &Facts,
         change: Option<LastChange>,
+        log: &Log,
         now: WallTime,
     ) -> Self {
         let (me, overview) = (published.settings.me.clone(), Overview::of(facts));
@@ -96,6 +100,7 @@ impl Page {
             others: rows.iter().filter_map(link).collect(),
             change: change.map(ShownChange::new),
             backups: super::backups::lines(facts),
+            events: super::events::shown(log),
             collected: format!("Updated {}", utc(now)),
             me,
             overview,

@@ -57,7 +57,7 @@ pub async fn until(what: &str, holds: impl Fn() -> bool) -> Result<()> {
 }
 
 /// Deletes all keys of the cluster in etcd.
-async fn delete_keys(cluster: &Cluster) -> Result<()> {
+pub async fn delete_keys(cluster: &Cluster) -> Result<()> {
     let mut remove = Command::new(&cluster.binaries().ctl);
     remove
         .arg("-c")

@@ -6,6 +6,7 @@ mod browser;
 mod copies;
 mod host;
 mod maintenance;
+mod night;
 mod status_page;
 
 use anyhow::{Context, Result, ensure};

@@ -304,6 +304,8 @@ fn switchovers_between_patroni_and_garden_agent_lose_nothing_without_synchronous
         let last = released
             .switchover(&cluster, &writer, Tool::Patronictl, 1)
             .await?;
+        crate::events::event(&cluster, "leader", "-> node3").await?;
+        println!("{}", cluster.ctl_ok(&["events"]).await?);
         println!("PostgreSQL restarts: {}", lives.describe());
         nothing_lost(
             &cluster,

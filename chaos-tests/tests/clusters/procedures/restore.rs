@@ -237,6 +237,7 @@ mod quick {
                 "a later restore would follow timeline {abandoned}, not {timeline}"
             );
             ensure!(leader.dir.join("data.abandoned/PG_VERSION").exists());
+            crate::events::restored_and_undone(&cluster).await?;
             cluster.ctl_ok(&["restore", "--finish", "--force"]).await?;
             ensure!(
                 !leader.dir.join("data.abandoned").exists()

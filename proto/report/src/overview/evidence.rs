@@ -8,7 +8,7 @@ use super::silence::Silence;
 use proto::config::{Settings, SyncMode};
 use proto::core::judge::election;
 use proto::core::seen::{ControlState, DataDir, Job, JobEnd, Process, Sql, SqlSample};
-use proto::core::{Action, Decision, Memory, Observation};
+use proto::core::{Action, Decision, Memory, Observation, Reason};
 use proto::ids::MemberName;
 use proto::time::{MonoTime, WallTime};
 use proto::wal::{Lsn, Timeline};
@@ -56,6 +56,19 @@ pub struct Evidence {
     /// The member promotes its PostgreSQL to this timeline.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub promotes_to: Option<Timeline>,
+    /// The request for which the member hands the lock over, or takes it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub request: Option<Request>,
+}
+
+/// A request in `/failover`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Request {
+    /// It names the leader that is to step down.
+    pub switchover: bool,
+    /// Who has made it.
+    pub by: Option<String>,
 }
 
 impl Evidence {
@@ -97,8 +110,22 @@ impl Evidence {
                 Job::Promote { above, .. } => Some(above.next()),
                 _ => None,
             }),
+            request: request(seen, &made.reason),
         }
     }
+}
+
+/// A request that is merely pending, such as a scheduled switchover, is not the cause of a failover.
+fn request(seen: &Observation, reason: &Reason) -> Option<Request> {
+    let request = seen.dcs.view.as_ref()?.failover.as_ref()?;
+    let serves = match reason {
+        Reason::Claim { verdict } => *verdict == election::Verdict::Requested,
+        other => matches!(other.rule(), "race-candidate" | "handover-stop"),
+    };
+    serves.then(|| Request {
+        switchover: request.is_switchover(),
+        by: request.by.clone(),
+    })
 }
 
 fn sample(seen: &Observation) -> Option<&SqlSample> {

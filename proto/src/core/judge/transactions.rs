@@ -426,6 +426,7 @@ pub fn name_candidate(request: &FailoverRecord, candidate: &MemberName) -> Txn {
             )
         }
     };
+    let value = FailoverRecord::signed(value, request.by.as_deref());
     Txn::when(
         vec![Compare::Unchanged(Key::Failover, request.modified)],
         vec![Op::put(Key::Failover, value)],

@@ -18,6 +18,12 @@ const WAIT: &str = "wait";
 /// The field of [`FailoverRecord::drop_logical_slots`], which Patroni ignores.
 const DROP_SLOTS: &str = "drop_logical_slots";
 
+/// The field of [`FailoverRecord::by`], which Patroni ignores.
+const BY: &str = "by";
+
+/// The length of [`FailoverRecord::by`] in characters. The rest is cut off.
+pub const REQUESTER_MAX: usize = 100;
+
 /// The options of a request, as in the fields of [`FailoverRecord`] with the same names.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RequestOptions {
@@ -51,6 +57,9 @@ pub struct FailoverRecord {
     /// The switchover proceeds even if the candidate lacks logical slots.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub drop_logical_slots: bool,
+    /// Who has made the request, for the list of events. It is not verified, and no rule reads it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub by: Option<String>,
     /// The key's revision, for compare-and-set.
     pub modified: Revision,
 }
@@ -74,6 +83,7 @@ impl FailoverRecord {
         let (old_primary_is_down, now) = (flag(OVERRIDE) == Some(true), flag(NOW) == Some(true));
         let wait = flag(WAIT) == Some(true);
         let drop_logical_slots = flag(DROP_SLOTS) == Some(true);
+        let by = fields.as_ref().ok().and_then(|map| text(map, BY));
         let (leader, candidate, scheduled) = match fields {
             Ok(map) => (
                 text(&map, "leader"),
@@ -106,6 +116,7 @@ impl FailoverRecord {
             now,
             wait,
             drop_logical_slots,
+            by: by.map(|by| by.chars().take(REQUESTER_MAX).collect()),
             modified,
         }))
     }
@@ -151,6 +162,21 @@ impl FailoverRecord {
     /// The value to write for a failover that is carried out although it could leave a second primary.
     pub fn overriding(candidate: &MemberName) -> String {
         json!({"member": candidate, OVERRIDE: true}).to_string()
+    }
+
+    /// Adds to the value of a request who has made it. A scheduled request says so, because its time is removed when
+    /// the leader names the candidate.
+    pub fn signed(value: String, by: Option<&str>) -> String {
+        let (Ok(mut map), Some(by)) = (object(&value), by) else {
+            return value;
+        };
+        let when = match map.contains_key("scheduled_at") {
+            true => " (scheduled)",
+            false => "",
+        };
+        let by: String = by.chars().take(REQUESTER_MAX - when.len()).collect();
+        map.insert(BY.into(), json!(by + when));
+        Value::Object(map).to_string()
     }
 
     /// Whether the request is a switchover, that is, names the leader that is to step down.

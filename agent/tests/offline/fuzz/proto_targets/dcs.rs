@@ -215,6 +215,7 @@ pub fn failover(input: &[u8]) -> Seen {
                 now: false,
                 wait: false,
                 drop_logical_slots: false,
+                by: None,
                 ..record.clone()
             }))
         );

@@ -202,7 +202,7 @@ async fn a_switchover_ends_when_the_leader_has_changed() {
     }
     assert_eq!(
         server.etcd.get("failover").as_deref(),
-        Some(r#"{"leader":"gd-a","member":"gd-b"}"#)
+        Some(r#"{"leader":"gd-a","member":"gd-b","by":"127.0.0.1 (REST)"}"#)
     );
     server.publish(|p| p.view = Some(server.etcd.view()));
     tokio::time::sleep(Duration::from_millis(50)).await;
@@ -291,7 +291,9 @@ async fn a_scheduled_switchover_is_stored_and_deleted() {
     );
     assert_eq!(
         server.etcd.get("failover").as_deref(),
-        Some(r#"{"leader":"gd-a","scheduled_at":"2099-01-01T00:00:00+00:00"}"#)
+        Some(
+            r#"{"leader":"gd-a","scheduled_at":"2099-01-01T00:00:00+00:00","by":"127.0.0.1 (REST) (scheduled)"}"#
+        )
     );
     // Only one switchover can be scheduled, and the response reports that the first was dropped.
     let body = r#"{"leader": "gd-a", "scheduled_at": "2099-01-02T00:00:00Z"}"#;

@@ -114,6 +114,7 @@ fn journal_evidence() -> Facts {
         leader_seen: Some(WallTime(1)),
         synchronous: true,
         promotes_to: Some(Timeline(2)),
+        request: Some(Default::default()),
     });
     let mut facts = Facts::new();
     for (name, value) in evidence.as_object().into_iter().flatten() {

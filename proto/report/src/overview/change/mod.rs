@@ -110,12 +110,10 @@ impl Change {
 
     /// The write downtime ([`Self::waited_ms`]) as a sentence, rounded because it is an estimate.
     pub fn waited(&self) -> Option<String> {
-        let ms = self.waited_ms()?;
-        let tenths = (ms.saturating_add(50) / 100).max(1);
-        Some(match tenths {
-            ..100 => format!("Clients waited about {}.{} s.", tenths / 10, tenths % 10),
-            _ => format!("Clients waited about {} s.", (tenths + 5) / 10),
-        })
+        Some(format!(
+            "Clients waited about {}.",
+            seconds(self.waited_ms()?)
+        ))
     }
 
     /// The new timeline, if the decision log names it.
@@ -135,6 +133,15 @@ impl Change {
         let first = own.find(|entry| held(entry))?;
         let next = own.find(|entry| !held(entry))?;
         Some((next.wall_ms.saturating_sub(first.wall_ms), first))
+    }
+}
+
+/// An estimate in milliseconds, rounded: `3.3 s` or `42 s`.
+pub fn seconds(ms: i64) -> String {
+    let tenths = (ms.saturating_add(50) / 100).max(1);
+    match tenths {
+        ..100 => format!("{}.{} s", tenths / 10, tenths % 10),
+        _ => format!("{} s", (tenths + 5) / 10),
     }
 }
 

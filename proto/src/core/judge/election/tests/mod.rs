@@ -65,6 +65,7 @@ fn switchover(leader: &str, candidate: Option<&str>) -> FailoverRecord {
         leader: Some(leader.into()),
         candidate: candidate.map(Into::into),
         scheduled_at: None,
+        by: None,
         modified: Revision(1),
     }
 }
