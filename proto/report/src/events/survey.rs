@@ -15,7 +15,7 @@ use proto::wal::Timeline;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Above this number of members, those without a key that no list names are no longer remembered.
+/// Above this number of members, those without a key are no longer remembered.
 const MEMBERS_MAX: usize = 32;
 
 /// What the leader knows in one moment.
@@ -50,8 +50,8 @@ pub(super) struct Seen {
 struct Member {
     api_url: Option<String>,
     has_key: bool,
-    /// It is in a list from which `gardenctl forget` removes it.
-    is_listed: bool,
+    /// Its stamp in `/forgotten` while it had a key, which is from an earlier member of that name.
+    forgotten: Option<u64>,
 }
 
 impl Log {
@@ -152,7 +152,7 @@ impl Seen {
             let member = Member {
                 api_url,
                 has_key: true,
-                is_listed: is_listed(survey, name),
+                forgotten: view.forgotten.get(name).copied(),
             };
             self.members.insert(name.clone(), member);
         }
@@ -164,28 +164,14 @@ impl Seen {
             if std::mem::take(&mut member.has_key) {
                 note(Kind::Left, name, "is gone: it has no key in etcd");
             }
-            let was_listed = std::mem::replace(&mut member.is_listed, is_listed(survey, name));
-            if was_listed && !member.is_listed {
-                note(
-                    Kind::Members,
-                    name,
-                    "was forgotten: it is no longer a member",
-                );
+            let is_forgotten = view.forgotten.get(name).copied() > member.forgotten;
+            if is_forgotten {
+                note(Kind::Members, name, "was forgotten");
             }
-            member.is_listed || !(was_listed || is_crowded)
+            !is_forgotten && !is_crowded
         });
         events
     }
-}
-
-fn is_listed(survey: &Survey<'_>, name: &MemberName) -> bool {
-    let view = survey.view;
-    // With `failsafe_mode` set, that list only mirrors the member keys.
-    let failsafe = view.failsafe.as_ref();
-    let failsafe = failsafe.filter(|_| survey.config.failsafe_mode.is_none());
-    failsafe.is_some_and(|list| list.members.contains_key(name))
-        || (view.joined.as_ref()).is_some_and(|list| list.members.contains_key(name))
-        || view.status.retain_slots.contains(&name.slot_name())
 }
 
 fn of_procedure(procedure: &Procedure, is_new: bool, now: WallTime) -> Event {

@@ -232,21 +232,21 @@ fn members_join_leave_return_move_and_are_forgotten() {
     let mut etcd = Etcd::new();
     let leave = Txn::always(vec![Op::Delete(Key::Member("a".into()))]);
     etcd.survey(1, 0);
-    etcd.put("failsafe", json!({"a": "http://a"}));
+    etcd.put("forgotten", json!({"a": 1}));
     for (round, url) in [(1, "http://a"), (2, "http://a"), (3, "http://new")] {
         etcd.put("members/a", json!({"api_url": url}));
         etcd.survey(1, round * 10);
         etcd.commit(&leave);
         etcd.survey(1, round * 10 + 1);
     }
-    etcd.put("failsafe", json!({}));
+    etcd.put("forgotten", json!({"a": 2}));
     assert!(etcd.survey(1, 50) && !etcd.survey(1, 60));
     let expected = [
         "members: a joined the cluster",
         "left: a is gone: it has no key in etcd (3 times, last at 31)",
         "returned: a is back",
         "members: a has a new address",
-        "members: a was forgotten: it is no longer a member",
+        "members: a was forgotten",
     ];
     assert_eq!(etcd.lines(1), expected);
 }
