@@ -40,6 +40,9 @@ pub(super) struct Wanted<'s> {
     pub former: Vec<SocketAddr>,
 }
 
+/// Whether a member may have the server with this name and state.
+type Rule<'r> = dyn Fn(&Wanted<'_>, &str, &Row) -> bool + 'r;
+
 /// All servers of the running HAProxy, by backend and name.
 #[derive(Debug)]
 pub(super) struct Running(BTreeMap<(String, String), Row>);
@@ -108,7 +111,7 @@ impl Running {
             row.enabled && row.address.is_some_and(|one| all.contains(&one))
         };
         // The first rule that finds a server applies. The last ones avoid the misleading name of another member.
-        let rules: [&dyn Fn(&Wanted<'_>, &str, &Row) -> bool; 5] = [
+        let rules: [&Rule<'_>; 5] = [
             &|member, _, row| is_at(row, &member.addresses),
             &|member, _, row| is_at(row, &member.former),
             &|member, name, row| name == member.server.label() && !(row.enabled && row.up),
@@ -168,5 +171,48 @@ impl Running {
         Some(format!(
             "set server {backend}/{name} state maint; shutdown sessions server {backend}/{name}"
         ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `a` is the primary, `b` is down, and the name of `c` did not resolve at the start.
+    const STATE: &str = "1
+# be_name srv_name srv_addr srv_op_state srv_admin_state srv_port srv_check_port
+current_primary a 192.0.2.1 2 0 5432 8008
+current_primary b 192.0.2.2 0 0 5432 8008
+current_primary c - 0 32 5432 8008
+current_primary spare:1 127.0.0.1 0 5 1 1
+";
+
+    /// The commands for these members. A host name stands for one that does not resolve.
+    fn commands(members: &[(&str, &str)]) -> Option<String> {
+        let server = |(name, host): &(&str, &str)| Server::new(name, host).expect("a server");
+        let servers: Vec<Server> = members.iter().map(server).collect();
+        let wanted = servers.iter().map(|server| Wanted {
+            server,
+            addresses: Vec::from_iter(server.address().parse::<SocketAddr>().ok()),
+            former: Vec::new(),
+        });
+        let running = Running::parse(STATE).expect("a state");
+        Some(running.changes(&wanted.collect::<Vec<_>>())?.join("; "))
+    }
+
+    #[test]
+    fn the_primary_is_never_disabled_and_a_failed_lookup_disables_nothing() {
+        let found = commands(&[]).expect("commands");
+        assert!(found.contains("/b state maint") && !found.contains("/a"));
+        assert_eq!(commands(&[("b", "gone.invalid")]).as_deref(), Some(""));
+    }
+
+    #[test]
+    fn a_new_member_takes_a_spare_server_while_there_is_one() {
+        let (b, c) = (("b", "192.0.2.2"), ("c", "192.0.2.3"));
+        let found = commands(&[b, c]).expect("commands");
+        assert!(found.contains("/spare:1 addr 192.0.2.3 port 5432"));
+        assert!(found.ends_with("/spare:1 health down"));
+        assert_eq!(commands(&[b, c, ("d", "192.0.2.4")]), None);
     }
 }
