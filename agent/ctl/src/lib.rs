@@ -13,6 +13,7 @@
 //! | `actions`, `keys` | single changes, through an agent or in etcd |
 //! | `backup` | requests for backups and trial restores, which the agents carry out |
 //! | [`proxy`] | HAProxy and PgBouncer on this host |
+//! | `setup` | hosts with systemd: `init`, `join`, `replace`, `add`, `install` and `make-certs` |
 //! | `roll`, `sites`, `procedure` | jobs with a plan: `roll`, `switchover-site`, `upgrade` and `restore` |
 //!
 //! Commands that show the state of the cluster work while either the agents or etcd are down. When an agent refuses a
@@ -37,6 +38,7 @@ pub mod proxy;
 mod query;
 mod reports;
 mod roll;
+mod setup;
 mod sites;
 
 pub use output::{console, moment};
@@ -174,7 +176,10 @@ async fn run(cli: Cli) -> CtlResult<()> {
         return show::version(None, args.clone(), &own_version()).await;
     }
     if let Command::FollowMembers(args) = cli.command {
-        return proxy::follow_members(args).await;
+        return tokio::select! {
+            ended = proxy::follow_members(args) => ended,
+            never = setup::follow_cluster() => match never {},
+        };
     }
     let written = match &cli.command {
         Command::Completion(args) => Some(manual::complete(command(), args.shell)),
@@ -186,6 +191,15 @@ async fn run(cli: Cli) -> CtlResult<()> {
             what: String::from("failed to write"),
             source,
         });
+    }
+    match &cli.command {
+        Command::Init(args) => return setup::init(args),
+        Command::Join(args) => return setup::join(args).await,
+        Command::Replace(args) => return setup::replace(args).await,
+        Command::Add(args) => return setup::add(args).await,
+        Command::Install(args) => return setup::install(args),
+        Command::MakeCerts(args) => return setup::make_certs(args),
+        _ => {}
     }
     let session = Session::open(&cli.global)?;
     let session = &session;
@@ -226,5 +240,7 @@ async fn run(cli: Cli) -> CtlResult<()> {
         Command::Monitoring(args) => reports::monitoring::monitoring(session, args).await,
         // These commands were handled above, because they need no configuration.
         Command::Completion(_) | Command::Man(_) | Command::FollowMembers(_) => Ok(()),
+        Command::Init(_) | Command::Join(_) | Command::Replace(_) | Command::Add(_) => Ok(()),
+        Command::Install(_) | Command::MakeCerts(_) => Ok(()),
     }
 }

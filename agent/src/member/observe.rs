@@ -111,6 +111,7 @@ impl Member {
         if self.last_seen == proto::time::WallTime::default() {
             self.inherit_scheduled_restart(&view);
         }
+        self.leave_if_replaced(snapshot);
         self.postgres.note_hosts(&view);
         self.observation.dcs.view = Some(view);
         self.trust.snapshot(&mut self.observation.dcs, moment());

@@ -2,7 +2,10 @@
 
 use super::Member;
 use crate::systemd;
+use garden_report::rest::cluster::host_and_port;
 use proto::core::seen::{Job, Urgency};
+use proto::dcs::Snapshot;
+use proto::dcs::hosts::{Host, Hosts};
 
 impl Member {
     pub(super) fn terminate(&mut self) {
@@ -17,6 +20,25 @@ impl Member {
         systemd::stopping();
         if systemd::listens() {
             requests.urgency = Urgency::Awaited;
+        }
+    }
+
+    /// Shuts down if `gardenctl replace` has removed this host. The exit status is 0, so systemd does not restart it.
+    pub(super) fn leave_if_replaced(&mut self, snapshot: &Snapshot) {
+        let Ok(hosts) = Hosts::read(snapshot) else {
+            return;
+        };
+        let address = host_and_port(&self.settings.api_url).map(|(host, _)| host);
+        let is_me = |host: &Host| {
+            host.name == self.settings.me.as_str() && Some(&host.address) == address.as_ref()
+        };
+        if hosts.replaced.iter().any(is_me) && !self.observation.requests.shutdown {
+            tracing::error!(
+                "shutting down: this host was replaced with `gardenctl replace`, and is no longer a member"
+            );
+            systemd::stopping();
+            self.observation.requests.shutdown = true;
+            self.observation.requests.urgency = Urgency::Now;
         }
     }
 

@@ -50,6 +50,8 @@ pub enum Key {
     BackupToken,
     /// Not in Patroni: a part of the list behind `gardenctl events`. No rule reads it.
     Events(String),
+    /// Not in Patroni: what `gardenctl replace` and `add` have changed. No rule reads it.
+    Hosts,
 }
 
 impl fmt::Display for Key {
@@ -67,6 +69,7 @@ impl fmt::Display for Key {
             Self::Sync => f.write_str("sync"),
             Self::Failsafe => f.write_str("failsafe"),
             Self::Record => f.write_str("record"),
+            Self::Hosts => f.write_str("hosts"),
             Self::Hold => f.write_str("hold"),
             Self::Joined => f.write_str("joined"),
             Self::Forgotten => f.write_str("forgotten"),
@@ -105,6 +108,7 @@ impl Key {
             "sync" => Self::Sync,
             "failsafe" => Self::Failsafe,
             "record" => Self::Record,
+            "hosts" => Self::Hosts,
             "hold" => Self::Hold,
             "joined" => Self::Joined,
             "forgotten" => Self::Forgotten,
@@ -184,6 +188,7 @@ mod tests {
             Key::Sync,
             Key::Failsafe,
             Key::Record,
+            Key::Hosts,
             Key::Hold,
             Key::Joined,
             Key::Forgotten,

@@ -5,6 +5,7 @@
 //! transactions as data, so that the real etcd client and the simulator execute the same
 //! transactions.
 
+pub mod hosts;
 pub mod keys;
 pub mod records;
 pub mod txn;

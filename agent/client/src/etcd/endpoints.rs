@@ -52,7 +52,10 @@ answers!(
     DeleteResponse,
     LeaseGrantResponse,
     LeaseTimeToLiveResponse,
+    MemberAddResponse,
     MemberListResponse,
+    MemberPromoteResponse,
+    MemberRemoveResponse,
     StatusResponse
 );
 

@@ -9,6 +9,7 @@ pub mod error;
 pub mod failures;
 pub mod login;
 mod majority;
+pub mod membership;
 pub mod old_store;
 pub mod srv;
 pub mod store;

@@ -270,6 +270,11 @@ impl Session {
         }
     }
 
+    /// A client for the keys of a cluster. It connects at its first request.
+    pub fn etcd_of(&self, scope: &str) -> CtlResult<EtcdClient> {
+        self.etcd(scope, Group { group: None })
+    }
+
     fn etcd(&self, scope: &str, group: Group) -> CtlResult<EtcdClient> {
         if self.config.etcd.endpoints.is_empty() && self.config.etcd.srv.is_none() {
             return crate::error::lists(

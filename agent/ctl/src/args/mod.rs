@@ -5,6 +5,7 @@ mod commands;
 mod maintenance;
 mod monitoring;
 mod procedures;
+mod setup;
 mod sites;
 
 pub use backup::*;
@@ -12,6 +13,7 @@ pub use commands::*;
 pub use maintenance::*;
 pub use monitoring::*;
 pub use procedures::*;
+pub use setup::*;
 pub use sites::*;
 
 use crate::manual::{Completion, Man};
@@ -56,6 +58,17 @@ pub struct Global {
     /// Accept any TLS certificate of the members
     #[arg(short = 'k', long)]
     pub insecure: bool,
+}
+
+impl Global {
+    /// The options of a command that uses this configuration file.
+    pub fn of_file(path: impl Into<PathBuf>) -> Self {
+        Self {
+            config_file: Some(path.into()),
+            dcs_url: None,
+            insecure: false,
+        }
+    }
 }
 
 /// The commands.
@@ -140,6 +153,32 @@ pub enum Command {
     /// Show the versions of this program and of the members
     #[command(after_help = "Example:\n  gardenctl version demo")]
     Version(Version),
+    /// Prepare a new cluster: its secrets, and a bundle for each host
+    #[command(
+        after_help = "Example:\n  gardenctl init node1=10.0.0.1,node2=10.0.0.2,node3=10.0.0.3 --backup /mnt/backups"
+    )]
+    Init(Init),
+    /// Set up this host from its bundle, and start its services
+    #[command(after_help = "Examples:\n  gardenctl join node1.bundle\n  gardenctl join --etcd")]
+    Join(Join),
+    /// Remove a lost host, and write the bundle of its successor. Run it on a remaining host
+    #[command(
+        after_help = "Example:\n  gardenctl replace node1 --with node4=10.0.0.4 --ca-key garden/ca.key"
+    )]
+    Replace(Replace),
+    /// Write the bundle of a further host. Run it on a host of the cluster
+    #[command(after_help = "Example:\n  gardenctl add node4=10.0.0.4 --ca-key garden/ca.key")]
+    Add(Add),
+    /// Set up single services on this host, with files of your own
+    #[command(
+        after_help = "Example:\n  gardenctl install --now --haproxy-for node1=10.0.0.1,node2=10.0.0.2,node3=10.0.0.3"
+    )]
+    Install(Install),
+    /// Make or renew the certificates that `install --certs` takes
+    #[command(
+        after_help = "Example:\n  gardenctl make-certs --renew garden node1=10.0.0.1,node2=10.0.0.2,node3=10.0.0.3"
+    )]
+    MakeCerts(MakeCerts),
     /// Remove a permanently lost member from the cluster, and drop its replication slot
     #[command(after_help = "Example:\n  gardenctl forget node3")]
     Forget(Forget),

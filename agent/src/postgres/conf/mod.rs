@@ -364,7 +364,10 @@ fn keep_base(pg: &PostgresConfig) -> Result<(), ConfError> {
     let existing = read_small(&main).map_err(at("read", &main))?;
     match existing {
         // A file that the agent wrote is not renamed, because it would include itself.
-        Some(text) if !String::from_utf8_lossy(&text).contains(&include) => {
+        Some(text)
+            if !String::from_utf8_lossy(&text).contains(&include)
+                && !text::includes_missing_file(&String::from_utf8_lossy(&text)) =>
+        {
             std::fs::rename(&main, &base).map_err(at("rename", &main))
         }
         Some(_) | None => {

@@ -10,7 +10,7 @@ use proto::ids::MemberName;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// These may differ with the size of the machine, so only `ALTER SYSTEM` makes them worth reporting.
-const SIZING: [&str; 9] = [
+const SIZING: [&str; 10] = [
     "_buffers",
     "work_mem",
     "effective_",
@@ -18,6 +18,7 @@ const SIZING: [&str; 9] = [
     "_page_cost",
     "huge_page",
     "_wal_size",
+    "max_slot_wal_keep_size",
     "max_stack_depth",
     "max_files_",
 ];

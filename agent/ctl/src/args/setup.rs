@@ -1,0 +1,132 @@
+//! The arguments of the commands that set up hosts.
+
+use clap::Args;
+use std::path::PathBuf;
+
+#[derive(Clone, Debug, Args)]
+pub struct Init {
+    /// The hosts, as NAME=ADDRESS,... The first three also run etcd
+    pub hosts: String,
+    /// Where backups are kept: a directory that all hosts share, s3://bucket/path, or none
+    #[arg(long, value_name = "REPOSITORY")]
+    pub backup: String,
+    /// Name of the cluster
+    #[arg(long, default_value = "garden")]
+    pub name: String,
+    /// The new directory for the secrets and the bundles. Default: the name of the cluster
+    #[arg(long, value_name = "DIR")]
+    pub dir: Option<PathBuf>,
+    /// Another name or address under which applications reach the cluster. May be repeated
+    #[arg(long, value_name = "NAME")]
+    pub also: Vec<String>,
+    /// Major version of PostgreSQL. Default: the newest that a host has
+    #[arg(long, value_name = "VERSION", value_parser = clap::value_parser!(u32).range(14..100))]
+    pub postgres: Option<u32>,
+    /// The S3 server, as host or host:port. Default: Amazon's
+    #[arg(long, value_name = "HOST")]
+    pub s3_endpoint: Option<String>,
+    /// The region of the bucket
+    #[arg(long, value_name = "REGION")]
+    pub s3_region: Option<String>,
+    /// A file with the access key
+    #[arg(long, value_name = "FILE")]
+    pub s3_key_file: Option<PathBuf>,
+    /// A file with the secret key
+    #[arg(long, value_name = "FILE")]
+    pub s3_secret_file: Option<PathBuf>,
+    /// A file with the CAs that sign the S3 server's certificate
+    #[arg(long, value_name = "FILE")]
+    pub s3_ca_file: Option<PathBuf>,
+}
+
+#[derive(Clone, Debug, Args)]
+#[group(required = true, multiple = false)]
+pub struct Join {
+    /// This host's bundle, from init, replace or add
+    pub bundle: Option<PathBuf>,
+    /// Only let this host's member of etcd join again, after its data was moved away
+    #[arg(long)]
+    pub etcd: bool,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct Replace {
+    /// The member whose host is lost
+    pub lost: String,
+    /// The new host. It may have the name or the address of the lost one
+    #[arg(long, value_name = "NAME=ADDRESS")]
+    pub with: String,
+    #[command(flatten)]
+    pub bundle: NewBundle,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct Add {
+    /// The new host
+    #[arg(value_name = "NAME=ADDRESS")]
+    pub host: String,
+    #[command(flatten)]
+    pub bundle: NewBundle,
+}
+
+/// What `replace` and `add` share.
+#[derive(Clone, Debug, Args)]
+pub struct NewBundle {
+    /// The file ca.key from init or make-certs, or - for standard input. It is not stored. Needed if the cluster has TLS
+    #[arg(long, value_name = "FILE")]
+    pub ca_key: Option<PathBuf>,
+    /// Where the bundle is written. Default: NAME.bundle
+    #[arg(long, value_name = "FILE")]
+    pub output: Option<PathBuf>,
+    /// The site of the new host. Needed if this host has one
+    #[arg(long, value_name = "NAME")]
+    pub site: Option<String>,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct Install {
+    /// This host's directory from make-certs. Enables TLS for the other options
+    #[arg(long, value_name = "DIR")]
+    pub certs: Option<PathBuf>,
+    /// The agent, with this patroni.yml
+    #[arg(long, value_name = "FILE")]
+    pub config: Option<PathBuf>,
+    /// The member NAME of etcd. MEMBERS is a list such as node1=10.0.0.1,node2=10.0.0.2,node3=10.0.0.3
+    #[arg(long, num_args = 2, value_names = ["NAME", "MEMBERS"], action = clap::ArgAction::Set)]
+    pub etcd: Vec<String>,
+    /// With --etcd: join a running etcd, after `etcdctl member add`
+    #[arg(long, requires = "etcd")]
+    pub join: bool,
+    /// HAProxy for these members: port 5000 for writes, 5001 for reads
+    #[arg(long, value_name = "MEMBERS")]
+    pub haproxy_for: Option<String>,
+    /// HAProxy with your own haproxy.cfg
+    #[arg(long, value_name = "FILE", conflicts_with = "haproxy_for")]
+    pub haproxy: Option<PathBuf>,
+    /// Start what was installed
+    #[arg(long)]
+    pub now: bool,
+    /// Without the package: the directory from which garden-agent is copied. Default: that of this program
+    #[arg(long, value_name = "DIR")]
+    pub programs: Option<PathBuf>,
+    /// Stop and remove the units and programs that were installed. Configuration and data stay
+    #[arg(long)]
+    pub uninstall: bool,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct MakeCerts {
+    /// The directory with ca.key, which is made if it is missing. DIR/NAME is for the member NAME
+    pub dir: PathBuf,
+    /// The members, as NAME=ADDRESS,...
+    pub members: String,
+    /// Another name or address under which applications reach PostgreSQL. May be repeated, and is kept in DIR/also
+    #[arg(long, value_name = "NAME")]
+    pub also: Vec<String>,
+    /// How long the members' certificates are valid
+    #[arg(long, default_value = "1825", value_parser = clap::value_parser!(u32).range(1..1_000_000))]
+    pub days: u32,
+    /// Replace the certificates of the named members. The authority stays
+    #[arg(long)]
+    pub renew: bool,
+}

@@ -1,0 +1,206 @@
+//! Reads and writes files. A write is atomic and durable, and a secret is never readable by others, not even briefly.
+
+use crate::error::{CtlError, CtlResult, says};
+use crate::say;
+use garden_client::disk::read_small;
+use nix::unistd::{Group, User};
+use std::fs::{self, File, OpenOptions, Permissions};
+use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::path::{Path, PathBuf};
+
+/// Who owns a file, and who may use it. An owner of `None` is the user who runs the command.
+#[derive(Clone, Copy, Debug)]
+pub struct Access {
+    mode: u32,
+    user: Option<u32>,
+    group: Option<u32>,
+}
+
+impl Access {
+    /// Everybody may read the file.
+    pub const PUBLIC: Self = Self::mode(0o644);
+    /// Only this user may read the file.
+    pub const PRIVATE: Self = Self::mode(0o600);
+    /// Everybody may run the file.
+    pub const PROGRAM: Self = Self::mode(0o755);
+
+    const fn mode(mode: u32) -> Self {
+        Self {
+            mode,
+            user: None,
+            group: None,
+        }
+    }
+
+    /// The group of a service may read the file.
+    pub fn group(name: &str) -> CtlResult<Self> {
+        match Group::from_name(name) {
+            Ok(Some(group)) => Ok(Self {
+                group: Some(group.gid.as_raw()),
+                ..Self::mode(0o640)
+            }),
+            Ok(None) | Err(_) => no_account("group", name),
+        }
+    }
+
+    /// Only the user of a service may read the file.
+    pub fn user(name: &str) -> CtlResult<Self> {
+        match User::from_name(name) {
+            Ok(Some(user)) => Ok(Self {
+                mode: 0o600,
+                user: Some(user.uid.as_raw()),
+                group: Some(user.gid.as_raw()),
+            }),
+            Ok(None) | Err(_) => no_account("user", name),
+        }
+    }
+
+    /// Whoever may read the file may also run it.
+    pub fn executable(self) -> Self {
+        Self {
+            mode: self.mode | ((self.mode & 0o444) >> 2),
+            ..self
+        }
+    }
+
+    /// That of an existing file.
+    pub fn of(path: &Path) -> CtlResult<Self> {
+        let found = fs::metadata(path).map_err(failed("read", path))?;
+        Ok(Self {
+            mode: found.mode() & 0o777,
+            user: Some(found.uid()),
+            group: Some(found.gid()),
+        })
+    }
+}
+
+fn no_account<T>(kind: &str, name: &str) -> CtlResult<T> {
+    says(
+        format!("there is no {kind} {name}"),
+        "install the package of that service first",
+    )
+}
+
+/// Converts an I/O error.
+pub fn failed(verb: &str, path: &Path) -> impl FnOnce(io::Error) -> CtlError + use<> {
+    let what = format!("cannot {verb} {}", path.display());
+    |source| CtlError::Io { what, source }
+}
+
+/// Whether there is a file. A path that cannot be examined is an error.
+pub fn exists(path: impl AsRef<Path>) -> CtlResult<bool> {
+    let path = path.as_ref();
+    path.try_exists().map_err(failed("examine", path))
+}
+
+/// The text of a small file, without a byte order mark; `None` if the file is missing.
+pub fn read_if_there(path: impl AsRef<Path>) -> CtlResult<Option<String>> {
+    let path = path.as_ref();
+    let Some(bytes) = read_small(path).map_err(failed("read", path))? else {
+        return Ok(None);
+    };
+    match String::from_utf8(bytes) {
+        Ok(text) => Ok(Some(text.trim_start_matches('\u{feff}').to_owned())),
+        Err(_) => says(
+            format!("{} is not text in UTF-8", path.display()),
+            "check that it is the right file, and that no editor has converted it",
+        ),
+    }
+}
+
+/// The text of a small file that must exist.
+pub fn read(path: impl AsRef<Path>) -> CtlResult<String> {
+    let path = path.as_ref();
+    read_if_there(path)?.ok_or_else(|| failed("read", path)(nix::Error::ENOENT.into()))
+}
+
+/// The entries of a directory, sorted. A missing directory has none.
+pub fn entries(dir: impl AsRef<Path>) -> CtlResult<Vec<PathBuf>> {
+    let dir = dir.as_ref();
+    let listed: io::Result<Vec<PathBuf>> = match fs::read_dir(dir) {
+        Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        listed => listed.and_then(|all| all.map(|entry| Ok(entry?.path())).collect()),
+    };
+    let mut paths = listed.map_err(failed("list", dir))?;
+    paths.sort();
+    Ok(paths)
+}
+
+/// Creates a directory with this mode, whatever the umask is, and its parents. An existing one stays as it is.
+pub fn make_dir(dir: impl AsRef<Path>, mode: u32) -> CtlResult<()> {
+    use std::os::unix::fs::DirBuilderExt;
+    let dir = dir.as_ref();
+    let umask = nix::sys::stat::umask(nix::sys::stat::Mode::empty());
+    let made = fs::DirBuilder::new().recursive(true).mode(mode).create(dir);
+    nix::sys::stat::umask(umask);
+    made.map_err(failed("create", dir))
+}
+
+/// The name under which a file or directory is written until it is complete.
+pub fn unfinished(path: &Path) -> PathBuf {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    path.with_file_name(format!(".{name}.unfinished"))
+}
+
+/// Removes a file or a directory, if it is there.
+pub fn remove(path: impl AsRef<Path>) -> CtlResult<()> {
+    let path = path.as_ref();
+    let removed = fs::symlink_metadata(path).and_then(|found| match found.is_dir() {
+        true => fs::remove_dir_all(path),
+        false => fs::remove_file(path),
+    });
+    match removed {
+        Err(err) if err.kind() != io::ErrorKind::NotFound => Err(failed("remove", path)(err)),
+        _ => Ok(()),
+    }
+}
+
+/// Renames durably.
+pub fn rename(from: &Path, to: &Path) -> CtlResult<()> {
+    let dir = to.parent().filter(|dir| !dir.as_os_str().is_empty());
+    fs::rename(from, to)
+        .and_then(|()| File::open(dir.unwrap_or(Path::new(".")))?.sync_all())
+        .map_err(failed("write", to))
+}
+
+/// Replaces a file. A running program keeps the former one.
+pub fn write(path: impl AsRef<Path>, content: impl AsRef<[u8]>, access: Access) -> CtlResult<()> {
+    let (path, new) = (path.as_ref(), unfinished(path.as_ref()));
+    remove(&new)?;
+    let written = (|| {
+        let mut options = OpenOptions::new();
+        let mut file = options
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&new)?;
+        file.write_all(content.as_ref())?;
+        file.set_permissions(Permissions::from_mode(access.mode))?;
+        fchown(&file, access.user, access.group)?;
+        file.sync_all()
+    })();
+    written.map_err(failed("write", path))?;
+    rename(&new, path)
+}
+
+/// Writes a file if it differs, and reports that.
+pub fn put(path: impl AsRef<Path>, content: impl AsRef<[u8]>, access: Access) -> CtlResult<()> {
+    let path = path.as_ref();
+    if !fs::read(path).is_ok_and(|found| found == content.as_ref()) {
+        write(path, content, access)?;
+        say!("==> installed {}", path.display());
+    }
+    Ok(())
+}
+
+/// Writes a file that the operator may edit later, unless it exists. Returns whether it was written.
+pub fn keep(path: impl AsRef<Path>, content: impl AsRef<[u8]>, access: Access) -> CtlResult<bool> {
+    let path = path.as_ref();
+    let is_new = !exists(path)?;
+    if is_new {
+        write(path, content, access)?;
+        say!("==> made {}", path.display());
+    }
+    Ok(is_new)
+}

@@ -1,0 +1,132 @@
+//! The files and units of this host, which `join` and `install` both write. Nothing here starts or stops a server.
+
+mod agent;
+pub mod etcd;
+pub mod systemd;
+
+pub use agent::{agent_unit, local_config, problems, remove_programs};
+
+use super::authority::FILES;
+use super::files::{self, Access};
+use crate::error::{CtlResult, says};
+use crate::proxy::{self, Server};
+use proto::dcs::hosts::Host;
+use std::collections::BTreeMap;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+/// The directory of all configuration files.
+pub const ETC: &str = "/etc/garden-agent";
+/// The agent's configuration.
+pub const CONFIG: &str = "/etc/garden-agent/patroni.yml";
+/// The directory of the certificates and their keys.
+pub const CERTS: &str = "/etc/garden-agent/certs";
+/// The certificate of the cluster's authority.
+pub const AUTHORITY: &str = "/etc/garden-agent/certs/ca.crt";
+/// The certificate of PostgreSQL, the REST API and PgBouncer.
+pub const SERVER_CERTIFICATE: &str = "/etc/garden-agent/certs/server.crt";
+/// The settings of PostgreSQL that depend on the size of this host.
+pub const TUNING: &str = "/etc/garden-agent/postgresql.conf";
+
+/// Fails unless root runs the command on a host with systemd.
+pub fn must_be_root() -> CtlResult<()> {
+    if !nix::unistd::geteuid().is_root() {
+        return says("this command must be run as root", "use sudo");
+    }
+    if !Path::new("/run/systemd/system").exists() {
+        return says(
+            "this command requires systemd, which is not running",
+            "run it on the host itself, not in a container",
+        );
+    }
+    Ok(())
+}
+
+/// Fails unless the program is installed.
+pub fn must_have(program: &str, package: &str) -> CtlResult<()> {
+    match files::exists(program)? {
+        true => Ok(()),
+        false => says(
+            format!("no {program}"),
+            format!(
+                "install {package} first. The package garden-host brings everything that a host needs"
+            ),
+        ),
+    }
+}
+
+/// Creates [`ETC`], and lets the users of all services enter it.
+pub fn make_etc() -> CtlResult<()> {
+    files::make_dir(ETC, 0o755)?;
+    std::fs::set_permissions(ETC, PermissionsExt::from_mode(0o755))
+        .map_err(files::failed("change", Path::new(ETC)))
+}
+
+/// Whether the certificate `etcd`, `server` or `client` is installed.
+pub fn has_certificate(name: &str) -> bool {
+    let files = [
+        AUTHORITY.to_owned(),
+        format!("{CERTS}/{name}.crt"),
+        format!("{CERTS}/{name}.key"),
+    ];
+    files.iter().all(|file| Path::new(file).exists())
+}
+
+/// Installs the certificates, and gives each key to the service that uses it.
+pub fn put_certs(certs: &BTreeMap<String, String>) -> CtlResult<()> {
+    etcd::add_user()?;
+    files::make_dir(CERTS, 0o755)?;
+    for (name, text) in FILES.iter().filter_map(|name| certs.get_key_value(*name)) {
+        let access = match name.as_str() {
+            "etcd.key" => Access::group("etcd")?,
+            "client.key" => Access::group("postgres")?,
+            // PostgreSQL accepts only a key of its own user or of root, and with garden.pid_namespace it cannot
+            // recognise root.
+            "server.key" => Access::user("postgres")?,
+            _ => Access::PUBLIC,
+        };
+        files::put(Path::new(CERTS).join(name), text, access)?;
+    }
+    Ok(())
+}
+
+/// A `haproxy.cfg` for these hosts.
+pub fn haproxy_cfg(hosts: &[Host], scope: Option<&str>, has_tls: bool) -> CtlResult<String> {
+    let servers = hosts
+        .iter()
+        .map(|host| Server::new(&host.name, &host.address));
+    match servers.collect::<Result<Vec<_>, _>>() {
+        Ok(servers) => Ok(proxy::haproxy_cfg(
+            &servers,
+            scope,
+            has_tls.then_some(AUTHORITY),
+        )),
+        Err(why) => says(why, "correct the list of members"),
+    }
+}
+
+/// Installs HAProxy's unit, and this configuration unless there is one. Returns whether there was none.
+pub fn put_haproxy(config: &str) -> CtlResult<bool> {
+    let file = proxy::HAPROXY_CFG;
+    let is_new = files::keep(file, config, Access::group("haproxy")?)?;
+    if !systemd::run("/usr/sbin/haproxy", &["-c", "-q", "-f", file])?
+        .status
+        .success()
+    {
+        return says(
+            format!("HAProxy refuses {file}"),
+            format!("for details, run: haproxy -c -f {file}"),
+        );
+    }
+    systemd::put_unit(proxy::HAPROXY_UNIT)?;
+    Ok(is_new)
+}
+
+/// Installs the unit that follows the members, and this program if no package has installed it.
+pub fn put_follower(programs: Option<&Path>) -> CtlResult<()> {
+    if !agent::is_packaged() {
+        agent::put_programs(programs)?;
+        systemd::put_unit(proxy::FOLLOW_UNIT)?;
+    }
+    Ok(())
+}

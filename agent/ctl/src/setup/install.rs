@@ -1,0 +1,257 @@
+//! `install`: single services with the operator's own files. It never replaces a configuration file.
+
+use super::authority::{Certificate, FILES};
+use super::files::{self, Access};
+use super::host::etcd::{self, Start};
+use super::host::systemd::{self, AGENT, ETCD, UNITS};
+use super::host::{self, AUTHORITY, CONFIG};
+use super::names;
+use crate::args::Install;
+use crate::error::{CtlResult, says};
+use crate::output::console;
+use crate::proxy::{FOLLOW_UNIT, HAPROXY_CFG, HAPROXY_UNIT, PGBOUNCER_UNIT};
+use crate::say;
+use proto::dcs::hosts::Host;
+use std::collections::BTreeMap;
+use std::path::Path;
+
+/// What is to be installed, read and checked.
+struct Wanted {
+    certs: Option<BTreeMap<String, String>>,
+    config: Option<String>,
+    /// This member of etcd, and all members.
+    etcd: Option<(Host, Vec<Host>)>,
+    haproxy: Option<String>,
+    haproxy_for: Option<Vec<Host>>,
+}
+
+/// Installs and enables what the options name.
+pub fn install(args: &Install) -> CtlResult<()> {
+    host::must_be_root()?;
+    if args.uninstall {
+        return uninstall();
+    }
+    let wanted = check(args)?;
+    host::make_etc()?;
+    let mut units = Vec::new();
+    if let Some(certs) = &wanted.certs {
+        host::put_certs(certs)?;
+    }
+    // A file of the operator's has no list of servers that could be kept current.
+    let follows = wanted.config.is_some() || wanted.haproxy_for.is_some();
+    if follows {
+        host::put_follower(args.programs.as_deref())?;
+    }
+    if let Some((me, members)) = &wanted.etcd {
+        let start = if args.join {
+            Start::Existing
+        } else {
+            Start::New("garden")
+        };
+        put_etcd(me, members, start)?;
+        units.push(ETCD.name);
+    }
+    if let Some(config) = &wanted.config {
+        put_agent(config, wanted.etcd.is_some())?;
+        units.push(AGENT.name);
+    }
+    let generated = wanted
+        .haproxy_for
+        .map(|hosts| host::haproxy_cfg(&hosts, None, checks_use_tls()));
+    if let Some(config) = generated.transpose()?.or(wanted.haproxy) {
+        report(HAPROXY_CFG, host::put_haproxy(&config)?);
+        units.push(HAPROXY_UNIT.name);
+    }
+    units.extend(follows.then_some(FOLLOW_UNIT.name));
+    systemd::systemctl(&["daemon-reload"])?;
+    for unit in units {
+        systemd::systemctl(&["enable", "--quiet", unit])?;
+        if args.now {
+            systemd::start(unit)?;
+        }
+        say!(
+            "==> {unit}: enabled, {}",
+            systemd::property(unit, "ActiveState")?
+        );
+    }
+    Ok(())
+}
+
+fn report(file: &str, is_new: bool) {
+    if !is_new {
+        say!("==> {file} stays as it is");
+    }
+}
+
+fn check(args: &Install) -> CtlResult<Wanted> {
+    let wanted = Wanted {
+        certs: args.certs.as_deref().map(read_certs).transpose()?,
+        config: args.config.as_deref().map(read_config).transpose()?,
+        etcd: match args.etcd.as_slice() {
+            [name, members] => Some(check_etcd(args, name, members)?),
+            _ => None,
+        },
+        haproxy: args.haproxy.as_ref().map(files::read).transpose()?,
+        haproxy_for: args.haproxy_for.as_deref().map(names::list).transpose()?,
+    };
+    let has_haproxy = wanted.haproxy.is_some() || wanted.haproxy_for.is_some();
+    if wanted.certs.is_some() || wanted.config.is_some() {
+        Access::user("postgres")?;
+    } else if wanted.etcd.is_none() && !has_haproxy {
+        return says("nothing to install", "see `gardenctl install --help`");
+    }
+    if has_haproxy {
+        host::must_have("/usr/sbin/haproxy", "haproxy")?;
+    }
+    if let Some(hosts) = &wanted.haproxy_for {
+        host::haproxy_cfg(hosts, None, false)?;
+    }
+    Ok(wanted)
+}
+
+fn read_certs(dir: &Path) -> CtlResult<BTreeMap<String, String>> {
+    let read = |name: &&str| Ok(((*name).to_owned(), files::read(dir.join(name))?));
+    let certs = FILES
+        .iter()
+        .map(read)
+        .collect::<CtlResult<BTreeMap<_, _>>>()?;
+    let key = |pem: &str| Certificate::from_pem(pem).map(|found| found.public_key);
+    if let (Some(installed), Some(new)) = (files::read_if_there(AUTHORITY)?, certs.get("ca.crt"))
+        && key(&installed)? != key(new)?
+    {
+        return says(
+            format!(
+                "{} is from another authority than {AUTHORITY}, so the other members would refuse this one",
+                dir.display()
+            ),
+            "run make-certs in the directory that has the cluster's ca.key",
+        );
+    }
+    Ok(certs)
+}
+
+fn read_config(path: &Path) -> CtlResult<String> {
+    let text = files::read(path)?;
+    systemd::must_be_off("patroni.service", "the agent takes its place")?;
+    systemd::must_be_off("postgresql.service", "the agent starts PostgreSQL")?;
+    let has_placeholder = |line: &str| {
+        line.split('#')
+            .next()
+            .is_some_and(|set| set.contains("CHANGE-ME"))
+    };
+    if !files::exists(CONFIG)? && text.lines().any(has_placeholder) {
+        return says(
+            format!(
+                "{} still has the passwords of the example (CHANGE-ME)",
+                path.display()
+            ),
+            "choose your own, the same on all members",
+        );
+    }
+    Ok(text)
+}
+
+fn check_etcd(args: &Install, name: &str, list: &str) -> CtlResult<(Host, Vec<Host>)> {
+    host::must_have(etcd::PROGRAM, "etcd-server")?;
+    systemd::must_be_off("etcd.service", "garden-etcd takes its place")?;
+    let members = names::list(list)?;
+    let Some(me) = members.iter().find(|host| host.name == name).cloned() else {
+        return says(
+            format!("{name} is not among {list}"),
+            "leave --etcd out on a server that is not a member of etcd",
+        );
+    };
+    let has_data = files::exists(etcd::DATA)?;
+    if has_data && args.join && !systemd::runs(ETCD.name)? {
+        return says(
+            "a member of etcd joins without data",
+            format!("move {} and {} away", etcd::DATA, etcd::ENV),
+        );
+    }
+    // The members' addresses are in etcd's data. If only this file changes to https, etcd loses its quorum.
+    if has_data
+        && !files::exists(etcd::ENV)?
+        && (args.certs.is_some() || host::has_certificate("etcd"))
+    {
+        return says(
+            format!(
+                "etcd has data in {}, but {} is missing",
+                etcd::DATA,
+                etcd::ENV
+            ),
+            "put it back. To add TLS to a running etcd, follow docs/how-to/enable-tls.md",
+        );
+    }
+    Ok((me, members))
+}
+
+fn put_etcd(me: &Host, members: &[Host], start: Start<'_>) -> CtlResult<()> {
+    etcd::add_user()?;
+    let has_tls = host::has_certificate("etcd");
+    let env = etcd::env(me, &etcd::entries(members, has_tls), start, has_tls);
+    report(
+        etcd::ENV,
+        files::keep(etcd::ENV, env, Access::group("etcd")?)?,
+    );
+    let open = etcd::open_urls(&files::read(etcd::ENV)?).join(" ");
+    if !open.is_empty() {
+        console::complain(&format!(
+            "warning: etcd listens without TLS and without a password at {open}: whoever reaches these ports decides \
+             who leads, and reads the cluster's settings. Let a firewall pass only the cluster's own hosts, or add TLS \
+             as docs/how-to/enable-tls.md says. Certificates alone do not change an etcd that has been started."
+        ));
+    }
+    systemd::put_unit(ETCD)
+}
+
+fn put_agent(config: &str, expects_etcd: bool) -> CtlResult<()> {
+    let has_tls = host::has_certificate("server") && host::has_certificate("client");
+    let lines = config.split_inclusive('\n');
+    let text: String = lines
+        .map(|line| {
+            line.strip_prefix("#tls ")
+                .filter(|_| has_tls)
+                .unwrap_or(line)
+        })
+        .collect();
+    report(
+        CONFIG,
+        files::keep(CONFIG, text, Access::group("postgres")?)?,
+    );
+    host::agent_unit()?;
+    let problems = host::problems(expects_etcd)?;
+    if !problems.is_empty() {
+        problems.iter().for_each(|line| say!("{line}"));
+        say!("==> look at {CONFIG}: it has the problems listed above");
+    }
+    Ok(())
+}
+
+/// HAProxy's checks use TLS if the agent of this host does, or, without an agent, if the authority's certificate is there.
+fn checks_use_tls() -> bool {
+    match host::local_config() {
+        Ok(local) => local
+            .doc()
+            .get("restapi")
+            .is_some_and(|section| section.get("certfile").is_some()),
+        Err(_) => Path::new(AUTHORITY).exists(),
+    }
+}
+
+fn uninstall() -> CtlResult<()> {
+    // The package's follower would only report that HAProxy is gone.
+    if systemd::is_in_use(FOLLOW_UNIT.name)? {
+        systemd::systemctl(&["disable", "--now", FOLLOW_UNIT.name])?;
+    }
+    for unit in [FOLLOW_UNIT, PGBOUNCER_UNIT, HAPROXY_UNIT, AGENT, ETCD] {
+        let file = Path::new(UNITS).join(unit.name);
+        if files::exists(&file)? {
+            systemd::systemctl(&["disable", "--now", unit.name])?;
+            files::remove(Path::new(UNITS).join(format!("{}.d/data-dir.conf", unit.name)))?;
+            files::remove(file)?;
+            say!("==> removed {}", unit.name);
+        }
+    }
+    host::remove_programs()?;
+    systemd::systemctl(&["daemon-reload"])
+}

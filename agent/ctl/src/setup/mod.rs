@@ -1,0 +1,32 @@
+//! Sets up hosts with systemd, and changes which hosts a cluster has.
+//!
+//! ```text
+//! init ──────────────────────────► NAME.bundle ──► join, on that host
+//! replace, add (on a running host) ──┘ │
+//!                                      └─► /hosts in etcd ──► follow, on the other hosts
+//! ```
+//!
+//! Every command makes its checks before its first change, and every change can be repeated, so an interrupted command
+//! is simply run again. No command logs in to another host, and none stores the authority's key on a host.
+//!
+//! `install` and `make_certs` offer the parts singly, for hosts with a configuration of their own.
+
+mod authority;
+mod bundle;
+mod files;
+mod follow;
+mod host;
+mod init;
+mod install;
+mod join;
+mod make_certs;
+mod names;
+mod peers;
+mod replace;
+
+pub use follow::follow_cluster;
+pub use init::init;
+pub use install::install;
+pub use join::join;
+pub use make_certs::make_certs;
+pub use replace::{add, replace};

@@ -1,0 +1,211 @@
+//! Finds out which hosts the cluster has, and refuses a change that would harm it.
+
+use crate::access::cluster::{Cluster, ETCD_LIMIT};
+use crate::access::session::{QUESTION_LIMIT, Session};
+use crate::error::{CtlResult, says};
+use crate::say;
+use crate::setup::host::etcd::ENV;
+use crate::setup::{files, names, peers};
+use garden_client::etcd::membership::Peer;
+use garden_report::rest::cluster::host_and_port;
+use proto::dcs::hosts::{Host, Hosts};
+use proto::ids::MemberName;
+use std::time::{Duration, Instant};
+
+/// How much longer than `ttl` the key of a lost member may stay. An election in etcd renews all leases.
+const EXPIRY_MARGIN: Duration = Duration::from_secs(30);
+
+/// The pause between two reads of the keys.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// One change of the hosts.
+pub struct Plan {
+    /// The host that leaves.
+    pub lost: Option<Host>,
+    /// Its member of etcd.
+    pub lost_peer: Option<Peer>,
+    /// The host that comes.
+    pub new: Host,
+    /// The members that stay.
+    pub remaining: Vec<Host>,
+    /// The members of etcd that stay.
+    pub peers: Vec<Peer>,
+    /// etcd runs on the cluster's hosts.
+    pub own_etcd: bool,
+}
+
+/// The value of `/hosts`.
+pub fn hosts(cluster: &Cluster) -> CtlResult<Hosts> {
+    Hosts::read(&cluster.snapshot).or_else(|why| {
+        says(
+            format!("/hosts in etcd is damaged: {why}"),
+            "delete that key",
+        )
+    })
+}
+
+/// The members that run, or that are missing and were not forgotten.
+fn members(cluster: &Cluster) -> Vec<Host> {
+    let listed = cluster.view.failsafe.as_ref();
+    let mut urls = listed
+        .map(|listed| listed.members.clone())
+        .unwrap_or_default();
+    urls.extend(cluster.contacts());
+    let host = |(name, url): (MemberName, String)| {
+        let (address, _) = host_and_port(&url)?;
+        Some(Host {
+            name: name.to_string(),
+            address,
+        })
+    };
+    urls.into_iter().filter_map(host).collect()
+}
+
+impl Plan {
+    /// Checks the change. The result is the same if an earlier attempt has made a part of it.
+    pub async fn make(
+        session: &Session,
+        cluster: &Cluster,
+        lost: Option<&str>,
+        new: Host,
+    ) -> CtlResult<Self> {
+        let (recorded, mut remaining) = (hosts(cluster)?, members(cluster));
+        let mut all = cluster.etcd().peers(ETCD_LIMIT).await?;
+        let own_etcd = recorded.own_etcd
+            || files::exists(ENV)?
+            || all.iter().any(|peer| {
+                remaining
+                    .iter()
+                    .any(|host| host.name == peer.name && peers::is_on(peer, host))
+            });
+        let lost = lost
+            .map(|name| find(name, &remaining, &all, &recorded, cluster))
+            .transpose()?;
+        let has_joined = |host: &Host| *host == new && recorded.added.contains(&new);
+        remaining.retain(|host| Some(host) != lost.as_ref() && !has_joined(host));
+        names::refuse_clash(&new, remaining.iter())?;
+        let mut lost_peer = None;
+        if let Some(lost) = &lost {
+            // The new host may have the same address, and may have begun to join.
+            let is_lost = |peer: &Peer| {
+                let is_new = peer.name == new.name && new.name != lost.name;
+                own_etcd && !is_new && (peers::is_on(peer, lost) || peer.name == lost.name)
+            };
+            lost_peer = all.iter().find(|peer| is_lost(peer)).cloned();
+            refuse_if_alive(session, cluster, lost, lost_peer.as_ref(), &all).await?;
+            all.retain(|peer| Some(peer) != lost_peer.as_ref());
+        }
+        Ok(Self {
+            lost,
+            lost_peer,
+            new,
+            remaining,
+            peers: all,
+            own_etcd,
+        })
+    }
+}
+
+/// The host with this name, also if it has never joined or was partly removed.
+fn find(
+    name: &str,
+    members: &[Host],
+    all: &[Peer],
+    recorded: &Hosts,
+    cluster: &Cluster,
+) -> CtlResult<Host> {
+    let of_etcd = all.iter().filter_map(|peer| {
+        Some(Host {
+            name: peer.name.clone(),
+            address: peers::address(peer)?,
+        })
+    });
+    let earlier = recorded
+        .added
+        .iter()
+        .chain(recorded.replaced.iter().rev())
+        .cloned();
+    match members
+        .iter()
+        .cloned()
+        .chain(of_etcd)
+        .chain(earlier)
+        .find(|host| host.name == name)
+    {
+        Some(host) => Ok(host),
+        None => says(
+            format!(
+                "the cluster knows no host {name}; its running members are {}",
+                cluster.names()
+            ),
+            "nothing was changed. If that member was forgotten already, use `gardenctl add`",
+        ),
+    }
+}
+
+/// A member that does not respond counts for no quorum, so removing it cannot cost one.
+async fn refuse_if_alive(
+    session: &Session,
+    cluster: &Cluster,
+    lost: &Host,
+    peer: Option<&Peer>,
+    all: &[Peer],
+) -> CtlResult<()> {
+    let (name, etcd) = (&lost.name, cluster.etcd());
+    let mut urls = cluster.contacts();
+    urls.retain(|member, _| member.as_str() == name);
+    let answers = session
+        .ask_all(&cluster.scope, &urls, None, QUESTION_LIMIT)
+        .await;
+    let mut runs = answers.values().any(Result::is_ok);
+    if let Some(peer) = peer
+        && etcd.peer_responds(peer).await
+    {
+        runs = true;
+        let (silent, voters) = (peers::silent(etcd, all).await, peers::voters(all).count());
+        if !peer.is_learner && 2 * voters.saturating_sub(silent.len() + 1) <= voters {
+            let why = match silent.is_empty() {
+                true => format!("it has only {voters} members"),
+                false => format!("its member {} does not respond", peers::names(&silent)),
+            };
+            return says(
+                format!("etcd would lose its quorum without {name}, because {why}"),
+                "nothing was changed. First give etcd three running members",
+            );
+        }
+    }
+    match runs {
+        true => says(
+            format!("{name} is running"),
+            format!(
+                "nothing was changed. To retire it, switch over if it leads, and run \
+                 `systemctl disable --now garden-agent garden-etcd` on {name}"
+            ),
+        ),
+        false => Ok(()),
+    }
+}
+
+/// Waits until the lost member's key has expired, and another member leads.
+pub async fn until_expired(mut cluster: Cluster, lost: &Host) -> CtlResult<Cluster> {
+    let (name, began) = (lost.name.as_str(), Instant::now());
+    let limit = cluster.config.timing.ttl() + EXPIRY_MARGIN;
+    if cluster.member(name).is_some() {
+        say!("Waiting until the key of {name} in etcd has expired");
+    }
+    loop {
+        let why = match cluster.leader() {
+            _ if cluster.member(name).is_some() => format!("{name} still renews its key in etcd"),
+            Some(leader) if leader.as_str() != name => return Ok(cluster),
+            _ => String::from("the cluster has no leader"),
+        };
+        if began.elapsed() > limit {
+            return says(
+                why,
+                "nothing was changed. `gardenctl explain` says what to do first",
+            );
+        }
+        tokio::time::sleep(PAUSE).await;
+        cluster = cluster.read_again().await?;
+    }
+}
