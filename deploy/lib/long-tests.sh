@@ -181,7 +181,7 @@ long_packages() {
         in_containers ./deploy/packaging/test{,-debian} ./deploy/ansible/test './deploy/lib/test-fresh-host 12'
 }
 
-long_package_pages() { in_containers ./deploy/packaging/test-{pages,procedures}; }
+long_package_pages() { in_containers ./deploy/packaging/test-{hosts,pages,procedures}; }
 
 long_debian_13() {
     in_containers && ./deploy/package --programs target/release &&

@@ -2,7 +2,7 @@
 # An example for three servers, 10.0.0.1 to 10.0.0.3, each with PostgreSQL and a member of etcd. Copy it, and edit the
 # marked lines. The three passwords must be the same on all servers. An existing patroni.yml also works.
 #
-# /usr/lib/garden-agent/install activates the lines that begin with "#tls" if the server has certificates.
+# `gardenctl install` activates the lines that begin with "#tls" if the server has certificates.
 
 scope: garden                       # name of the cluster
 name: node1                         # CHANGE: each member has its own

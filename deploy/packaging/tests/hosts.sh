@@ -87,7 +87,7 @@ primary() {
 # streaming COUNT: so many standbys stream from the primary.
 streaming() { [ "$(sql "$(primary)" "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' AND application_name LIKE 'node%'")" = "$1" ]; }
 
-# prepare IMAGE: builds the package and the image of the hosts, which is `package` or `debian`.
+# prepare IMAGE: builds the package and the image of the hosts, which is `package`, `debian` or `fresh`.
 prepare() {
     "$project/deploy/package" --programs "$built" --deb "$work/garden-agent_1.deb"
     host_image systemd systemd/tests
@@ -159,6 +159,11 @@ hand_out() {
     done
 }
 
+# move FROM TO FILE: moves a file in /root to another host.
+move() {
+    on "$1" tar -c --remove-files "$3" | docker exec -i "$network-$2" tar -C /root -x
+}
+
 # edit_example NODE: changes the marked lines, and no others.
 edit_example() {
     on "$1" sed -i "/CHANGE/ { s/^name: node1/name: $1/; s/connect_address: 10.0.0.1/connect_address: 10.0.0.${1#node}/
@@ -166,6 +171,6 @@ edit_example() {
 }
 
 make_certificates() {
-    typed node1 "$(block how-to/install.md '2. Make')"
+    typed node1 "$(block how-to/install-by-hand.md '2. Make')"
     hand_out node2 node3
 }

@@ -84,37 +84,21 @@ only_node1_is_left() {
     check "etcd has one member" [ "$(cut -d , -f 3 "$work/node1")" = ' node1' ]
 }
 
-# join_etcd NUMBER
-join_etcd() {
-    local shell name="s/node4/node$1/g; s/10.0.0.4/10.0.0.$1/" list=''
-    shell=$(block $left '2. Make' 2)
-    [ "$1" = 4 ] || list='s/node1=10.0.0.1/&,node4=10.0.0.4/'
-    wait_for 60 "node$1 is a learner" succeeds_on node1 "$shell; $(block $left '5. Add' | sed "$name")"
-    writes_work
-    typed "node$1" "$(block $left '5. Add' 2 | sed "$name; $list")"
-    wait_for 60 "it gets a vote" succeeds_on node1 "$shell; $(block $left '5. Add' 3 | sed "$name")"
-}
-
 back_to_three() {
     local node server
     server=$(postmaster node1)
     wait_for 60 "the lost members have left the list" on node1 sh -c "! gardenctl list | grep -E '^[|] node[23]'"
-    typed node1 "$(block $left '4. Prepare')"
+    typed node1 "$(block $left '4. Remove')"
     # Strict mode has ended with the lost members.
     writes_work
     start_hosts node4 node5
     for node in node4 node5; do
         typed $node "$(block $install '1. Install')"
-        typed $node "$(block $install '3. Write')"
-        edit_example $node
+        typed node1 "$(block $left '5. Add' | sed "s/4/${node#node}/g; s|<garden/|<certs/|")"
+        move node1 $node $node.bundle
+        typed $node "$(block $left '5. Add' 2 | sed "s/node4/$node/; /apt-get/d")"
+        writes_work
     done
-    on_each "sed -i 's/10.0.0.2:2379/10.0.0.4:2379/; s/10.0.0.3:2379/10.0.0.5:2379/' \$(ls patroni.yml /etc/garden-agent/patroni.yml)"
-    typed node1 "$(block $left '4. Prepare' 2)"
-    hand_out node4 node5
-    join_etcd 4
-    join_etcd 5
-    for node in node4 node5; do typed $node "$(block $left '6. Start')"; done
-    typed node1 "$(block $left '6. Start' 2)"
     healthy
     wait_for 120 "the cluster can lose a server again" ready_for_reboot node1
     check "the primary was not restarted" [ "$(postmaster node1)" = "$server" ]

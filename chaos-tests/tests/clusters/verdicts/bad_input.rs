@@ -145,18 +145,6 @@ fn mistakes_in_the_section_garden_are_validated() {
 }
 
 #[test]
-fn a_later_certificate_has_the_names_of_the_earlier_ones() {
-    cluster_test("make_certs", async {
-        let program = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/systemd/make-certs");
-        let script = "cd $(mktemp -d); $0 c a=10.0.0.1 --also db.test; $0 c a=10.0.0.1,b=10.0.0.2; \
-            openssl x509 -in c/b/server.crt -noout -checkhost db.test | grep 'does match'; ! $0 c a=10.0.0.1 --also new.test";
-        let output = Command::new("sh").args(["-ec", script, program]).output()?;
-        ensure!(output.status.success(), "{output:?}");
-        Ok(())
-    });
-}
-
-#[test]
 fn force_does_not_replace_the_parameters_with_a_text() {
     cluster_test("parameters_as_text", async {
         let cluster = prepared(1, json!({"work_mem": "5MB"}))?;
