@@ -352,9 +352,9 @@ fn certificate(facts: &Facts, now: &Profile, then: &Profile) -> Option<String> {
     })
 }
 
-/// Removes the names of replaced members, which older certificates still list. etcd keeps no list of those, so they are
-/// the former leaders, and the names that differ from a present member or host only in digits. Addresses are removed if
-/// there is one for each such member. The worst case: an address that applications have taken over goes unchecked.
+/// Removes the names of forgotten members, which older certificates still list. etcd does not keep their hosts, so these
+/// are the addresses, if there is one for each such member, and the names that differ from a present host only in digits.
+/// The worst case: an address that applications have taken over goes unchecked.
 fn without_former_hosts<'n>(
     facts: &Facts,
     hosts: &BTreeSet<String>,
@@ -365,13 +365,10 @@ fn without_former_hosts<'n>(
         let stem = |name: &str| name.replace(|c: char| c.is_ascii_digit(), "");
         !is_address(one) && stem(one) == stem(other)
     };
-    let was_member = |name: &str| {
-        let mut lines = facts.view.history.lines.iter();
-        lines.any(|line| line.new_leader.as_deref() == Some(name))
-            || facts
-                .members()
-                .any(|(member, _)| alike(name, member.as_str()))
-    };
+    let was_member = |name: &str| facts.view.forgotten.contains_key(&MemberName::from(name));
+    if !names.iter().any(|name| was_member(name)) {
+        return names;
+    }
     let count = |test: &dyn Fn(&str) -> bool| names.iter().filter(|name| test(name)).count();
     let are_theirs =
         hosts.iter().any(|host| is_address(host)) && count(&is_address) == count(&was_member);

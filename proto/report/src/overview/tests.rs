@@ -333,8 +333,9 @@ fn an_older_minor_release_is_a_difference() {
 fn a_certificate_need_not_name_a_replaced_host() {
     let told = |more: &[&str]| {
         let at = |host: &str| json!({"conn_url": format!("postgres://{host}:5432/postgres")});
-        let mut facts =
-            cluster(&json!({"members/a": at("10.0.0.2"), "members/node4": at("10.0.0.4")}));
+        let mut facts = cluster(
+            &json!({"members/a": at("10.0.0.2"), "members/node4": at("10.0.0.4"), "forgotten": {"node1": 1}}),
+        );
         for (name, more) in [("a", more), ("b", more), ("node4", &[][..])] {
             let names = ["a", "10.0.0.2"].iter().chain(more);
             let profile = facts.profiles.entry(name.into()).or_default();
