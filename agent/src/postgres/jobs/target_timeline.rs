@@ -15,7 +15,7 @@ use crate::postgres::observe::waits;
 use crate::postgres::pgdata::controldata;
 use crate::postgres::pgdata::history;
 use crate::postgres::shared::{JobCx, JobError};
-use proto::core::seen::Upstream;
+use proto::core::seen::{Lineage, Upstream};
 use proto::wal::Timeline;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -57,7 +57,7 @@ pub(crate) async fn for_start(job: &JobCx) -> Result<Option<Timeline>, JobError>
     Ok(None)
 }
 
-/// The timeline of a standby cluster's source, which is asked only if `latest` would leave our timeline. `None` if the
+/// The timeline to follow towards a standby cluster's source, which is asked only if `latest` would leave our timeline. `None` if the
 /// source is only an archive, or does not respond.
 async fn of_remote_primary(job: &JobCx) -> Result<Option<Timeline>, JobError> {
     let Some(remote) = job.ctx().cluster().standby_cluster.clone() else {
@@ -75,7 +75,17 @@ async fn of_remote_primary(job: &JobCx) -> Result<Option<Timeline>, JobError> {
     let asked = lineage::ask(job.ctx(), "remote".into(), &source);
     let answer = job.cancel.run_until_cancelled(asked).await;
     job.check()?;
-    Ok(answer.and_then(|answer| Some(answer.ok()?.history.timeline)))
+    let Some(Ok(Lineage { history, .. })) = answer else {
+        return Ok(None);
+    };
+    let mut latest = own.next();
+    while latest < history.timeline && is_known(job, latest.next()).await? {
+        latest = latest.next();
+    }
+    // Without the source's history file, `latest` can also end on a stray timeline below the source's. The WAL receiver
+    // fetches that file, and the rules then restart this standby.
+    let strays = latest < history.timeline && history.switch_point(latest).is_none();
+    Ok(Some(if strays { own } else { history.timeline }))
 }
 
 /// Whether PostgreSQL would find the history file of this timeline.
