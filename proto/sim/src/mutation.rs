@@ -139,10 +139,10 @@ impl Mutation {
             | Self::LimitsFixed
             | Self::PinDisconnects => Some(Plan::of_seed(seed).with_lasting_conditions(1)),
             Self::RejoinNeedsConnection => Some(strict_pair(seed).with_lasting_conditions(1)),
-            Self::AdviceHidesLoss
-            | Self::AdviceDeniesLoss
-            | Self::AdviceUnverified
-            | Self::AdviceEndsEarly => Some(Plan::stranding(seed)),
+            Self::AdviceHidesLoss => Some(Plan::lagging_survivor(seed)),
+            Self::AdviceDeniesLoss | Self::AdviceUnverified | Self::AdviceEndsEarly => {
+                Some(Plan::stranding(seed))
+            }
             Self::LocalFillsIn => Some(Plan::remote_only_with_losses(seed)),
             Self::SenderTrusted => Some(Plan::isolated_with_foreigner(seed)),
             Self::TriedBackupTrusted => Some(Plan::of_seed(seed).with_tried_backup(1)),

@@ -4,6 +4,7 @@ use super::Operator;
 use crate::clock::{MS, SEC};
 use crate::faults::Fault;
 use crate::faults::Kind::{self, *};
+use crate::run::presets::DEFAULTS;
 use crate::run::{Conditions, Plan, Shape};
 
 #[rustfmt::skip]
@@ -15,6 +16,18 @@ const LASTING: &[Kind] = &[
 const OF_THE_LEADER: &[Kind] = &[PowerLoss, PowerLoss, PgCrash, AgentCrash, Isolate, Shutdown];
 
 impl Plan {
+    /// The only member that remains has missed the last synchronous commits.
+    pub fn lagging_survivor(seed: u64) -> Self {
+        let faults = [
+            (FlapPg, 2, 0, 60_000),
+            (PowerLoss, 0, 2_000, 60_000),
+            (PowerLoss, 1, 2_000, 60_000),
+        ];
+        let mut plan = Self::written(Shape::of(&DEFAULTS, 3, "quorum"), &faults);
+        (plan.seed, plan.conditions.stranded) = (seed, true);
+        plan
+    }
+
     /// Random faults that do not end, and mostly the loss of the leader.
     pub fn stranding(seed: u64) -> Self {
         let rng = &mut fastrand::Rng::with_seed(seed ^ 0xad71ce);
