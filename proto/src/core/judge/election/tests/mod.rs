@@ -351,6 +351,7 @@ fn a_future_switchover_prefers_its_candidate_as_long_as_it_answers() {
     let planned = || {
         situation(json!({})).optime(10_000_000).with(|s| {
             s.view.failover = Some(FailoverRecord {
+                by: None,
                 old_primary_is_down: false,
                 now: false,
                 wait: false,
@@ -416,6 +417,7 @@ fn a_switchover_needs_a_synchronous_member() {
         .sync("A", &["B"], 0)
         .with(|s| {
             s.view.failover = Some(FailoverRecord {
+                by: None,
                 old_primary_is_down: false,
                 now: false,
                 wait: false,
