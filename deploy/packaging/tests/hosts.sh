@@ -109,7 +109,7 @@ start_hosts() {
             --security-opt systempaths=unconfined --cgroupns private --tmpfs /run --tmpfs /run/lock --tmpfs /tmp \
             "${memory[@]}" "${mounts[@]}" --env container=docker "$image" >/dev/null
         nodes+=("$node")
-        docker cp -q "$work/garden-agent_1.deb" "$network-$node:/root"
+        docker cp "$work/garden-agent_1.deb" "$network-$node:/root"
         # Not every engine lets a container raise limits. The drop-in applies to all units garden-*.
         typed "$node" "mkdir /etc/systemd/system/garden-.service.d
             printf '%s\n' '[Service]' OOMScoreAdjust=0 LimitMEMLOCK=65536 LimitRTPRIO=0 LimitNOFILE=10000 \
