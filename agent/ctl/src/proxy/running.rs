@@ -189,7 +189,9 @@ current_primary spare:1 127.0.0.1 0 5 1 1
 
     /// The commands for these members. A host name stands for one that does not resolve.
     fn commands(members: &[(&str, &str)]) -> Option<String> {
-        let server = |(name, host): &(&str, &str)| Server::new(name, host).expect("a server");
+        let server = |(name, host): &(&str, &str)| {
+            Server::with_ports(name, host, 5432, 8008).expect("a server")
+        };
         let servers: Vec<Server> = members.iter().map(server).collect();
         let wanted = servers.iter().map(|server| Wanted {
             server,

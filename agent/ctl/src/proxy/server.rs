@@ -19,18 +19,10 @@ pub struct Server {
 }
 
 impl Server {
-    /// A member with the usual ports, 5432 and 8008.
+    /// A member with the ports of PostgreSQL and of the REST API.
     ///
     /// # Errors
-    /// When `host` is neither a host name nor an address, or `name` is empty or longer than 253 bytes.
-    pub fn new(name: &str, host: &str) -> Result<Self, String> {
-        Self::with_ports(name, host, 5432, 8008)
-    }
-
-    /// As [`Self::new`], with the ports of PostgreSQL and of the REST API.
-    ///
-    /// # Errors
-    /// Also when a port is 0.
+    /// When `host` is neither a host name nor an address, `name` is empty or longer than 253 bytes, or a port is 0.
     pub fn with_ports(name: &str, host: &str, port: u16, rest_port: u16) -> Result<Self, String> {
         if name.is_empty() || name.len() > NAME_MAX {
             return Err(format!("a member's name must have 1 to {NAME_MAX} bytes"));

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use std::path::Path;
 
 fn server(name: &str, host: &str) -> Server {
-    Server::new(name, host).expect("a server")
+    Server::with_ports(name, host, 5432, 8008).expect("a server")
 }
 
 fn list(servers: &[(&str, &str)]) -> List {
@@ -76,7 +76,10 @@ fn an_address_changes_only_when_the_member_has_moved_there() {
 #[test]
 fn names_and_addresses_stay_text() {
     for host in ["a b", "a\nb", "unix@/x", "$X", "a#", "", "0.0.0.0", "[a]"] {
-        assert!(Server::new("a", host).is_err(), "{host:?}");
+        assert!(
+            Server::with_ports("a", host, 5432, 8008).is_err(),
+            "{host:?}"
+        );
     }
     let servers = [
         server("x }\n  bind :1 #\"$Y", "::1"),

@@ -55,9 +55,10 @@ pub fn install(args: &Install) -> CtlResult<()> {
         put_agent(config, wanted.etcd.is_some())?;
         units.push(AGENT.name);
     }
+    let agent = host::local_config().map(|local| local.doc().clone().into());
     let generated = wanted
         .haproxy_for
-        .map(|hosts| host::haproxy_cfg(&hosts, None, checks_use_tls()));
+        .map(|hosts| host::haproxy_cfg(&hosts, None, agent.as_ref().ok()));
     if let Some(config) = generated.transpose()?.or(wanted.haproxy) {
         report(HAPROXY_CFG, host::put_haproxy(&config)?);
         units.push(HAPROXY_UNIT.name);
@@ -104,7 +105,7 @@ fn check(args: &Install) -> CtlResult<Wanted> {
         host::must_have("/usr/sbin/haproxy", "haproxy")?;
     }
     if let Some(hosts) = &wanted.haproxy_for {
-        host::haproxy_cfg(hosts, None, false)?;
+        host::haproxy_cfg(hosts, None, None)?;
     }
     Ok(wanted)
 }
@@ -225,17 +226,6 @@ fn put_agent(config: &str, expects_etcd: bool) -> CtlResult<()> {
         say!("==> look at {CONFIG}: it has the problems listed above");
     }
     Ok(())
-}
-
-/// HAProxy's checks use TLS if the agent of this host does, or, without an agent, if the authority's certificate is there.
-fn checks_use_tls() -> bool {
-    match host::local_config() {
-        Ok(local) => local
-            .doc()
-            .get("restapi")
-            .is_some_and(|section| section.get("certfile").is_some()),
-        Err(_) => Path::new(AUTHORITY).exists(),
-    }
 }
 
 fn uninstall() -> CtlResult<()> {

@@ -11,6 +11,7 @@ use super::files::{self, Access};
 use crate::error::{CtlResult, says};
 use crate::proxy::{self, Server};
 use proto::dcs::hosts::Host;
+use serde_json::Value;
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -27,6 +28,9 @@ pub const AUTHORITY: &str = "/etc/garden-agent/certs/ca.crt";
 pub const SERVER_CERTIFICATE: &str = "/etc/garden-agent/certs/server.crt";
 /// The settings of PostgreSQL that depend on the size of this host.
 pub const TUNING: &str = "/etc/garden-agent/postgresql.conf";
+
+/// The authorities that Debian trusts.
+const SYSTEM_AUTHORITIES: &str = "/etc/ssl/certs/ca-certificates.crt";
 
 /// Fails unless root runs the command on a host with systemd.
 pub fn must_be_root() -> CtlResult<()> {
@@ -90,19 +94,44 @@ pub fn put_certs(certs: &BTreeMap<String, String>) -> CtlResult<()> {
     Ok(())
 }
 
-/// A `haproxy.cfg` for these hosts.
-pub fn haproxy_cfg(hosts: &[Host], scope: Option<&str>, has_tls: bool) -> CtlResult<String> {
+/// The ports of PostgreSQL and of the REST API in an agent's configuration. `key` is `listen` or `connect_address`.
+pub fn ports(agent: &Value, key: &str) -> [u16; 2] {
+    [("postgresql", 5432), ("restapi", 8008)].map(|(section, default)| {
+        let address = agent.get(section).and_then(|all| all.get(key)?.as_str());
+        let port = address.and_then(|address| address.rsplit_once(':')?.1.parse().ok());
+        port.unwrap_or(default)
+    })
+}
+
+/// A `haproxy.cfg` for these hosts, which have the ports and the TLS of this host's agent.
+pub fn haproxy_cfg(
+    hosts: &[Host],
+    scope: Option<&str>,
+    agent: Option<&Value>,
+) -> CtlResult<String> {
+    let [port, rest_port] = ports(agent.unwrap_or(&Value::Null), "connect_address");
     let servers = hosts
         .iter()
-        .map(|host| Server::new(&host.name, &host.address));
+        .map(|host| Server::with_ports(&host.name, &host.address, port, rest_port));
     match servers.collect::<Result<Vec<_>, _>>() {
-        Ok(servers) => Ok(proxy::haproxy_cfg(
-            &servers,
-            scope,
-            has_tls.then_some(AUTHORITY),
-        )),
+        Ok(servers) => Ok(proxy::haproxy_cfg(&servers, scope, checks_trust(agent)?)),
         Err(why) => says(why, "correct the list of members"),
     }
+}
+
+/// The authorities by which HAProxy's checks verify the agents; `None` if the REST API has no TLS.
+fn checks_trust(agent: Option<&Value>) -> CtlResult<Option<&str>> {
+    let installed = files::exists(AUTHORITY)?.then_some(AUTHORITY);
+    let Some(agent) = agent else {
+        return Ok(installed);
+    };
+    let text = |pointer: &str| agent.pointer(pointer).and_then(Value::as_str);
+    Ok(text("/restapi/certfile").map(|file| match file {
+        SERVER_CERTIFICATE => AUTHORITY,
+        _ => text("/ctl/cacert")
+            .or(installed)
+            .unwrap_or(SYSTEM_AUTHORITIES),
+    }))
 }
 
 /// Installs HAProxy's unit, and this configuration unless there is one. Returns whether there was none.

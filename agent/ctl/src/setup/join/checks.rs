@@ -138,18 +138,7 @@ pub fn repository(bundle: &Bundle) -> CtlResult<()> {
 /// Fails if another program listens on a port of the services. The ports in `freed` belong to programs that will be
 /// stopped.
 pub fn ports(bundle: &Bundle, runs_etcd: bool, freed: &[u16]) -> CtlResult<()> {
-    let configured = |pointer: &str| {
-        bundle
-            .text(pointer)?
-            .rsplit_once(':')?
-            .1
-            .parse::<u16>()
-            .ok()
-    };
-    let agent = [
-        configured("/postgresql/listen").unwrap_or(5432),
-        configured("/restapi/listen").unwrap_or(8008),
-    ];
+    let agent = host::ports(&bundle.config, "listen");
     let wanted: [(bool, &str, &[u16]); 4] = [
         // PostgreSQL may outlive its agent, so the ports are ours as soon as the unit is enabled.
         (true, AGENT.name, &agent),

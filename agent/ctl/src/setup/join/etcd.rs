@@ -109,7 +109,14 @@ async fn may_enter(me: &Host, client: &EtcdClient) -> CtlResult<bool> {
 }
 
 /// Starts this host's member. Unless it forms a new etcd, this waits until it votes.
-pub async fn enter(me: &Host, part: &Etcd, has_tls: bool, client: &EtcdClient) -> CtlResult<()> {
+pub async fn enter(
+    me: &Host,
+    part: &Etcd,
+    session: &Session,
+    client: &EtcdClient,
+) -> CtlResult<()> {
+    let endpoints = &session.config().etcd.endpoints;
+    let has_tls = endpoints.iter().any(|url| url.starts_with("https:"));
     etcd::add_user()?;
     systemd::put_unit(ETCD)?;
     systemd::systemctl(&["daemon-reload"])?;
@@ -177,13 +184,7 @@ pub async fn rejoin() -> CtlResult<()> {
             "nothing was changed",
         );
     }
-    let has_tls = session
-        .config()
-        .etcd
-        .endpoints
-        .iter()
-        .any(|url| url.starts_with("https:"));
-    enter(&me, &Etcd::IfNeeded, has_tls, &client).await?;
+    enter(&me, &Etcd::IfNeeded, &session, &client).await?;
     say!("Success: {} is a member of etcd", me.name);
     Ok(())
 }

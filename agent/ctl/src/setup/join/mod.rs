@@ -56,13 +56,7 @@ pub async fn join(args: &Join) -> CtlResult<()> {
     let session = Session::open(&Global::of_file(CONFIG))?;
     let client = session.etcd_of(bundle.scope())?;
     if runs_etcd {
-        etcd::enter(
-            &bundle.host,
-            &bundle.etcd,
-            !bundle.certs.is_empty(),
-            &client,
-        )
-        .await?;
+        etcd::enter(&bundle.host, &bundle.etcd, &session, &client).await?;
     }
     units
         .iter()
@@ -151,12 +145,8 @@ fn write_bundle(bundle: &Bundle) -> CtlResult<()> {
         files::put(path, text, access)?;
     }
     if bundle.haproxy {
-        let text = host::haproxy_cfg(
-            &bundle.hosts,
-            Some(bundle.scope()),
-            !bundle.certs.is_empty(),
-        )?;
-        files::put(proxy::HAPROXY_CFG, text, Access::group("haproxy")?)?;
+        let access = Access::group("haproxy")?;
+        files::put(proxy::HAPROXY_CFG, haproxy_cfg(bundle)?, access)?;
     }
     if bundle.pgbouncer {
         let certs = Some(CERTS).filter(|_| !bundle.certs.is_empty());
@@ -169,6 +159,10 @@ fn write_bundle(bundle: &Bundle) -> CtlResult<()> {
         format!("{header}{}", yaml::to_string_wide(&bundle.config, 1000)),
         private,
     )
+}
+
+fn haproxy_cfg(bundle: &Bundle) -> CtlResult<String> {
+    host::haproxy_cfg(&bundle.hosts, Some(bundle.scope()), Some(&bundle.config))
 }
 
 /// A password that is in a file of its own is left out here. The follower adds it.
@@ -200,11 +194,7 @@ fn put_services(bundle: &Bundle) -> CtlResult<Vec<&'static str>> {
     host::agent_unit()?;
     let mut units = vec![AGENT.name];
     if bundle.haproxy {
-        host::put_haproxy(&host::haproxy_cfg(
-            &bundle.hosts,
-            Some(bundle.scope()),
-            !bundle.certs.is_empty(),
-        )?)?;
+        host::put_haproxy(&haproxy_cfg(bundle)?)?;
         units.push(HAPROXY_UNIT.name);
     }
     if bundle.pgbouncer {

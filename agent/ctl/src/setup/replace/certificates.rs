@@ -73,7 +73,10 @@ pub async fn issue(
         .cloned()
         .collect();
     let mut present = Vec::new();
-    for host in &hosts {
+    // With TLS for etcd alone, there is nothing to renew.
+    let settings = serde_json::json!([session.local().doc(), cluster.view.config.document()]);
+    let is_used = settings.to_string().contains(SERVER_CERTIFICATE);
+    for host in hosts.iter().filter(|_| is_used) {
         let stored = || Certificate::from_pem(recorded.certificates.get(&host.name)?).ok();
         match presented(session, cluster, host).await.or_else(stored) {
             Some(found) if found.is_signed_by(&issuer) => present.push((host, found)),
