@@ -7,7 +7,7 @@
     - name: Check
       ansible.builtin.import_role: {name: garden_agent, tasks_from: check}
 
-- name: Install PostgreSQL, etcd and HAProxy
+- name: Install the packages and etcd
   hosts: garden_agent
   gather_facts: false
   any_errors_fatal: true

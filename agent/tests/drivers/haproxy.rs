@@ -227,7 +227,6 @@ fn the_shipped_check_that_closes_sessions_has_a_second_to_connect() {
 fn no_shipped_file_takes_a_peer_that_does_not_read_for_a_dead_one() {
     let files = [
         include_str!("../../../deploy/haproxy/haproxy.cfg"),
-        include_str!("../../../deploy/ansible/roles/garden_agent/templates/haproxy.cfg.j2"),
         include_str!("../../../deploy/gardenos-prod/haproxy/haproxy-prod.cfg"),
         include_str!("../../../deploy/gardenos-prod/patroni/patroni-common.yml"),
         include_str!("../../../deploy/gardenos-prod/pgbouncer/pgbouncer.ini"),

@@ -9,6 +9,8 @@ garden_agent_group: garden_agent
 garden_agent_address: "{{ ansible_host | default(inventory_hostname) }}"
 # The dynamic configuration, which is stored in etcd. It is also applied to an existing cluster.
 garden_agent_shared: {}
+# Where the machine that runs Ansible keeps the authority that signs etcd's certificates.
+garden_agent_authority: "{{ inventory_dir }}/.garden-authority/{{ patroni_scope }}"
 # How long a new member may take to clone the data, in seconds.
 garden_agent_copy_limit: 14400
 

@@ -50,6 +50,20 @@
       and HAProxy with patroni_install_haproxy=false.
     quiet: true
 
+- name: Look for an etcd without TLS, and for certificates
+  ansible.builtin.command: grep -ls -e '^ETCD_ADVERTISE_CLIENT_URLS=http:' -e 'BEGIN CERTIFICATE' /etc/garden-agent/etcd.env /etc/garden-agent/certs/client.crt
+  check_mode: false
+  register: garden_agent_tls
+  changed_when: false
+  failed_when: false
+
+- name: Check that a new host can get certificates that the others accept
+  when: garden_agent_needs_certificates | bool
+  ansible.builtin.assert:
+    that: (garden_agent_authority ~ '/ca.key') is exists or 'client.crt' not in garden_agent_tls_of_cluster
+    fail_msg: Put the cluster's ca.key and ca.crt into {{ garden_agent_authority }}, or name their directory in garden_agent_authority.
+    quiet: true
+
 - name: Inspect Patroni
   when: ansible_facts.services['patroni.service'].state | default('') == 'running'
   block:

@@ -1,7 +1,7 @@
 # Once for each cluster, and for one cluster after the other.
 
 - name: Configure each cluster from one of its hosts
-  when: inventory_hostname == garden_agent_members.keys() | select('in', ansible_play_hosts) | first
+  when: inventory_hostname == garden_agent_first_host
   block:
     - name: Read the dynamic configuration
       ansible.builtin.command: gardenctl show-config

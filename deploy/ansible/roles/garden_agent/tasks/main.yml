@@ -1,58 +1,14 @@
 # The agent of one host. ../../../site.yml calls this for one host after the other, after check and servers.
 
-- name: Copy the package
-  when: "'://' not in garden_agent_package"
-  block:
-    - name: Create a directory for the package
-      ansible.builtin.file:
-        path: /var/cache/garden-agent
-        state: directory
-        mode: "0755"
-
-    - name: Copy the package file
-      ansible.builtin.copy:
-        src: "{{ garden_agent_package }}"
-        dest: /var/cache/garden-agent/garden-agent.deb
-        mode: "0644"
-
-# On an upgrade, the package replaces the running agent while PostgreSQL keeps running.
-- name: Install the package
-  ansible.builtin.apt:
-    deb: "{{ garden_agent_package if '://' in garden_agent_package else '/var/cache/garden-agent/garden-agent.deb' }}"
-    allow_downgrade: true
+- name: Upgrade the package
+  when: garden_agent_runs | bool
+  ansible.builtin.include_tasks: package.yml
 
 # Fails with the reason if the old agent could not be replaced.
 - name: Ensure that the installed version is running
   ansible.builtin.command: /usr/lib/garden-agent/replace-agent
   register: garden_agent_replaced
   changed_when: "'taken over' in garden_agent_replaced.stdout"
-
-- name: Create the directory for the unit's drop-ins
-  ansible.builtin.file:
-    path: /etc/systemd/system/garden-agent.service.d
-    state: directory
-    mode: "0755"
-
-# systemd does not follow symbolic links.
-- name: Resolve the paths of the data directory and its WAL
-  ansible.builtin.command:
-    argv: [realpath, -m, "{{ garden_agent_settings.postgresql.data_dir }}", "{{ garden_agent_settings.postgresql.data_dir }}/pg_wal"]
-  register: garden_agent_volumes
-  check_mode: false
-  changed_when: false
-
-- name: Make the agent wait for its volumes
-  ansible.builtin.template:
-    src: data-dir.conf.j2
-    dest: /etc/systemd/system/garden-agent.service.d/data-dir.conf
-    mode: "0644"
-  register: garden_agent_drop_in
-
-# A handler would run only after the agent has started.
-- name: Reload the unit # noqa: no-handler
-  when: garden_agent_drop_in is changed
-  ansible.builtin.systemd_service:
-    daemon_reload: true
 
 - name: Take over from Patroni
   when: garden_agent_exchange | bool
@@ -92,22 +48,32 @@
       no_log: true
 
     - name: Reload the agent's configuration
-      when: ansible_facts.services['garden-agent.service'].state | default('') == 'running'
+      when: garden_agent_runs | bool
       ansible.builtin.systemd_service:
         name: garden-agent.service
         state: reloaded
 
     - name: Replace the running agent if a changed setting is read only at startup
       when:
-        - ansible_facts.services['garden-agent.service'].state | default('') == 'running'
+        - garden_agent_runs | bool
         - garden_agent_changes | select('match', garden_agent_start_only) | length > 0
       ansible.builtin.command: /usr/lib/garden-agent/replace-agent --always
       changed_when: true
 
-- name: Start the agent
+- name: Install the units
+  ansible.builtin.command: gardenctl install --config {{ garden_agent_config }} {{ garden_agent_etcd_options }}
+  register: garden_agent_installed
+  changed_when: garden_agent_installed.stdout is search(garden_agent_wrote)
+
+- name: Install HAProxy
+  when: patroni_install_haproxy | bool
+  ansible.builtin.include_tasks: haproxy.yml
+
+- name: Start the agent and the follower
+  when: not ansible_check_mode
+  loop: [garden-agent.service, garden-follow.service]
   ansible.builtin.systemd_service:
-    name: garden-agent.service
-    enabled: true
+    name: "{{ item }}"
     state: started
   # systemd tries again by itself, for example when etcd was slow.
   register: garden_agent_started

@@ -1,4 +1,4 @@
-# Installs PostgreSQL, pgBackRest, etcd and HAProxy. Servers that are already installed are not restarted.
+# Installs PostgreSQL and the other packages, and starts etcd. Servers that are already installed are not restarted.
 
 - name: Make the directory of postgresql-common
   ansible.builtin.file:
@@ -28,20 +28,15 @@
   ansible.builtin.systemd_service:
     name: "{{ item }}"
     enabled: false
+    state: stopped
   loop: >-
     {{ ['postgresql.service'] + (['etcd.service'] if garden_agent_installs_etcd | bool else [])
        + (['haproxy.service'] if patroni_install_haproxy | bool else []) }}
 
-- name: Make the directory of the configuration
-  ansible.builtin.file:
-    path: /etc/garden-agent
-    state: directory
-    mode: "0755"
+- name: Install the package where no agent runs
+  when: not garden_agent_runs | bool
+  ansible.builtin.include_tasks: package.yml
 
 - name: Install etcd
   when: garden_agent_installs_etcd | bool
   ansible.builtin.include_tasks: etcd.yml
-
-- name: Install HAProxy
-  when: patroni_install_haproxy | bool
-  ansible.builtin.include_tasks: haproxy.yml
