@@ -48,6 +48,8 @@ impl Member {
 
     fn order(&mut self, action: Action, position: Position) {
         match action {
+            // A member key would put this host back into `/failsafe`, where it would stop the primary in an outage of etcd.
+            Action::Write { .. } if self.replaced => {}
             Action::Write { task, txn } => self.commit(task, txn),
             Action::Lease(goal) => self.set_lease(goal),
             Action::Start(job) => self.start_job(job),

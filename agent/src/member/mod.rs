@@ -229,6 +229,8 @@ struct Member {
     exit: Option<(u8, String)>,
     /// The shutdown parks the member, instead of ending the process.
     parking: bool,
+    /// `gardenctl replace` has removed this host.
+    replaced: bool,
     /// The end of the temporary `nofailover`.
     abstains_until: Option<MonoTime>,
 }

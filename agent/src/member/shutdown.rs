@@ -32,7 +32,8 @@ impl Member {
         let is_me = |host: &Host| {
             host.name == self.settings.me.as_str() && Some(&host.address) == address.as_ref()
         };
-        if hosts.replaced.iter().any(is_me) && !self.observation.requests.shutdown {
+        self.replaced = hosts.replaced.iter().any(is_me);
+        if self.replaced && !self.observation.requests.shutdown {
             tracing::error!(
                 "shutting down: this host was replaced with `gardenctl replace`, and is no longer a member"
             );

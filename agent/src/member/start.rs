@@ -360,6 +360,7 @@ fn assemble(parts: Parts) -> (Member, Channels) {
         problems: crate::log::Pauses::default(),
         exit: None,
         parking: false,
+        replaced: false,
         abstains_until: None,
     };
     let channels = Channels {
