@@ -30,11 +30,17 @@ pub async fn until_member(session: &Session, bundle: &Bundle, units: &[&str]) ->
     let (name, scope) = (MemberName::new(bundle.host.name.clone()), bundle.scope());
     let (client, began) = (session.etcd_of(scope)?, Instant::now());
     let outcome = loop {
-        let is_late = began.elapsed() > MEMBER_LIMIT;
+        let mut is_late = began.elapsed() > MEMBER_LIMIT;
         let mut stopped = None;
         for unit in units {
-            if systemd::property(unit, "ActiveState")? != "active" {
+            let state = systemd::property(unit, "ActiveState")?;
+            if state != "active" {
                 stopped = Some(format!("{unit} does not run"));
+            }
+            // systemd has given up on it, so waiting cannot help.
+            if state == "failed" && systemd::property(unit, "Job")?.is_empty() {
+                is_late = true;
+                break;
             }
         }
         let found = match (stopped, client.read(ASK_LIMIT).await) {

@@ -12,6 +12,9 @@ use postgres_protocol::escape::{escape_identifier, escape_literal};
 use std::sync::Arc;
 use tokio_postgres::Client;
 
+/// A failed bootstrap is not repeated, so one slow login on a busy machine must not fail it.
+const LOGIN_ATTEMPTS: usize = 10;
+
 /// Creates the roles and runs `post_bootstrap`, in the same order as Patroni. After a custom method, the real access
 /// rules are in force before the script runs, which may take hours.
 pub(super) async fn after_start(
@@ -71,7 +74,13 @@ async fn standby_roles(client: &Client, pg: &PostgresConfig) -> Result<(), JobEr
 
 /// Connects as the configured superuser, who may not exist in a restored cluster.
 async fn session(job: &JobCx, pg: &PostgresConfig) -> Result<Arc<Client>, JobError> {
-    connect::superuser(job.ctx()).await.map_err(|err| match err {
+    let mut login = connect::superuser(job.ctx()).await;
+    for _ in 1..LOGIN_ATTEMPTS {
+        if matches!(login, Err(ConnectError::Silent(_))) {
+            login = connect::superuser(job.ctx()).await;
+        }
+    }
+    login.map_err(|err| match err {
         ConnectError::Denied(_, why) | ConnectError::Other(why) => {
             let user = connect::user_of(&pg.superuser);
             JobError::other(format!(
