@@ -122,7 +122,9 @@ impl Snapshot {
             remaining.iter().partition(|pid| is_one_of(**pid, &LATE));
         let (awaited, work) =
             if early.is_empty() || state == ControlState::ShuttingDown || has_ended(state) {
-                let work = activity(&all, late.clone());
+                // An `archive_command` that retries is busy for ever, so only an archived file counts.
+                let others = late.iter().filter(|pid| !is_one_of(**pid, &["archiver"]));
+                let work = activity(&all, others.copied().collect());
                 (if late.is_empty() { early } else { late }, work)
             } else {
                 // Only writes count here: idle processes wake up on timers, and a blocked worker may spin.
@@ -173,7 +175,7 @@ fn is_one_of(pid: i32, kinds: &[&str]) -> bool {
         .any(|kind| title.contains(&format!(": {kind} ")))
 }
 
-/// Counters that grow when one of these processes or their descendants runs, such as an `archive_command`.
+/// Counters that grow when one of these processes or their descendants runs.
 fn activity(all: &[Process], mut open: Vec<i32>) -> BTreeMap<i32, Vec<Option<i64>>> {
     let mut found = BTreeMap::new();
     while let Some(pid) = open.pop() {

@@ -31,10 +31,10 @@ async fn rest_of_job(node: &mut Node) -> (Vec<Phase>, JobEnd) {
     (phases, end.expect("the job ends"))
 }
 
-/// A primary with five segments that each take this long to archive.
-async fn with_backlog(port: u16, seconds: u32) -> Node {
+/// A primary with five segments that wait for this `archive_command`.
+async fn with_backlog(port: u16, command: &str) -> Node {
     let extra = format!(
-        "postgresql: {{pg_ctl_timeout: 10, parameters: {{archive_mode: 'on', archive_command: 'sleep {seconds}'}}}}"
+        "postgresql: {{pg_ctl_timeout: 10, parameters: {{archive_mode: 'on', archive_command: '{command}'}}}}"
     );
     let a = primary("a", port, &extra).await;
     for _ in 0..5 {
@@ -45,8 +45,8 @@ async fn with_backlog(port: u16, seconds: u32) -> Node {
 }
 
 /// Whether its restart becomes an immediate shutdown.
-async fn escalates(port: u16, seconds: u32) -> bool {
-    let mut a = with_backlog(port, seconds).await;
+async fn escalates(port: u16, command: &str) -> bool {
+    let mut a = with_backlog(port, command).await;
     restart(&mut a);
     let (phases, end) = rest_of_job(&mut a).await;
     assert_eq!(end, JobEnd::Done);
@@ -55,18 +55,24 @@ async fn escalates(port: u16, seconds: u32) -> bool {
 
 #[test]
 fn a_restart_waits_for_an_archiver_that_advances() {
-    as_postgres(async { assert!(!escalates(24350, 3).await) });
+    as_postgres(async { assert!(!escalates(24350, "sleep 3").await) });
 }
 
 #[test]
 fn a_restart_does_not_wait_for_an_archiver_that_hangs() {
-    as_postgres(async { assert!(escalates(24360, 600).await) });
+    as_postgres(async { assert!(escalates(24360, "sleep 600").await) });
+}
+
+/// As pgBackRest does while S3 answers with errors.
+#[test]
+fn a_restart_does_not_wait_for_an_archiver_that_retries() {
+    as_postgres(async { assert!(escalates(24355, "while sleep 1; do true; done").await) });
 }
 
 #[test]
 fn a_replaced_leader_does_not_wait_for_an_archiver_that_hangs() {
     as_postgres(async {
-        let mut a = with_backlog(24365, 600).await;
+        let mut a = with_backlog(24365, "sleep 600").await;
         a.start(Job::Stop {
             mode: StopMode::Fast,
             checkpoint_first: false,
