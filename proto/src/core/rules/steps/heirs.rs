@@ -11,6 +11,7 @@ use crate::core::rules::context::Context;
 use crate::core::seen::{ControlState, DataDir, Process, RESPONSE_LIMIT, Task};
 use crate::dcs::ClusterView;
 use crate::ids::MemberName;
+use crate::time::MonoTime;
 use crate::wal::{Lsn, Timeline};
 use std::collections::BTreeSet;
 
@@ -43,6 +44,16 @@ pub fn take_note(cx: &mut Context) {
 pub fn unpromoted(cx: &Context) -> Option<(Timeline, Lsn)> {
     let sample = cx.sample().filter(|sample| sample.in_recovery)?;
     Some((sample.timeline?, lag::position(sample)))
+}
+
+/// Whether nobody could take the lock from us yet, but another member may soon have all our WAL: it may be restarting,
+/// or catching up. The worst case: a lock that no running member can take is released `patience` later.
+pub fn may_still_appear(cx: &Context, round: &peers::Round, since: MonoTime) -> bool {
+    let listed = cx.memory.candidacy.passed_over();
+    cx.seen.now < since + cx.settings.cluster.native.patience.duration()
+        && listed.iter().all(|name| round.status(name).is_none())
+        && peers::present(cx).iter().any(|name| !listed.contains(name))
+        && unpromoted(cx).is_some_and(|end| successor::heirs(cx, round, end).is_empty())
 }
 
 /// The standbys that `/sync` must list when we release the lock now; none if it stays as it is.

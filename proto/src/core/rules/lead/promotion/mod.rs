@@ -84,7 +84,8 @@ fn decline(cx: &mut Context, reason: Reason) -> Reason {
             .map(Promotion::since)
             .unwrap_or_default();
         let round = peers::recent(cx, &peers::present(cx), since, peers::FRESH);
-        if round.is_none() || cx.seen.postgres.sql_at < since {
+        let is_open = round.is_none_or(|round| heirs::may_still_appear(cx, &round, since));
+        if is_open || cx.seen.postgres.sql_at < since {
             cx.probe(Duration::from_millis(20));
             return Reason::AskPeers;
         }
