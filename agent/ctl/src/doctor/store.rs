@@ -5,7 +5,7 @@ use super::evidence::Evidence;
 use super::notes::{Concern, Notes};
 use crate::access::cluster::Cluster;
 use garden_client::etcd::{EtcdMember, EtcdStatus, NoStatus, REVISIONS_MAX};
-use garden_report::overview::problems::lacks_etcd;
+use garden_report::rest::MemberReport;
 use proto::core::seen::EtcdAddresses;
 use proto::ids::Revision;
 use proto::wal::megabytes;
@@ -89,8 +89,11 @@ pub fn etcd(patient: &Patient<'_>, notes: &mut Notes) {
     let reports = patient.reports();
     for (name, report) in reports.members {
         // Both responses must say so, because a single request to etcd may be slow.
-        let earlier = patient.cluster.report(name).is_some_and(lacks_etcd);
-        if earlier && lacks_etcd(report) {
+        let earlier = patient
+            .cluster
+            .report(name)
+            .is_some_and(MemberReport::lacks_etcd);
+        if earlier && report.lacks_etcd() {
             notes.fail(CHECK, format!("the agent of {name} cannot use etcd, so it takes part in no failover: see its log, and its section etcd3"));
         }
     }

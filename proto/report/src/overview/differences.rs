@@ -360,7 +360,7 @@ fn without_former_hosts<'n>(
     hosts: &BTreeSet<String>,
     mut names: Vec<&'n String>,
 ) -> Vec<&'n String> {
-    let is_address = |name: &str| name.parse::<std::net::IpAddr>().is_ok();
+    let is_address = |name: &str| name.parse::<core::net::IpAddr>().is_ok();
     let alike = |one: &str, other: &str| {
         let stem = |name: &str| name.replace(|c: char| c.is_ascii_digit(), "");
         !is_address(one) && stem(one) == stem(other)

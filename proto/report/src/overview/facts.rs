@@ -225,3 +225,7 @@ impl Facts {
             && self.members().any(|(_, record)| record.timeline.is_some())
     }
 }
+
+pub(super) fn is_streaming(record: &MemberRecord) -> bool {
+    record.is_running() && record.replication_state.as_deref() == Some("streaming")
+}

@@ -13,6 +13,7 @@ mod planned;
 pub mod problems;
 pub mod proxies;
 pub mod receipt;
+pub mod shortage;
 pub mod silence;
 pub mod slots;
 pub mod tree;

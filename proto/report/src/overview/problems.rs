@@ -2,14 +2,13 @@
 
 use super::differences::{self, Kind};
 use super::receipt::State;
-use super::way_out::{self, Goal, Shortage};
+use super::shortage::shortage;
+use super::way_out::{self, Goal};
 use super::{Blocker, EtcdState, Facts, Forecast, NoReport, Severity, forecast, verdict};
 use crate::rest::MemberReport;
 use crate::rest::live::SILENT;
 use proto::config::Tags;
-use proto::core::judge::defaults::joined;
 use proto::core::judge::election::Obstacle;
-use proto::core::judge::sites::Sites;
 use proto::core::reason::{Cause, advice, with_advice};
 use proto::dcs::{Initialize, MemberRecord};
 use proto::ids::MemberName;
@@ -238,58 +237,6 @@ pub fn commits_blocked(facts: &Facts) -> Option<Problem> {
     Some(Problem::new(&fact, Some(&action)).critical_if(true))
 }
 
-/// Why commits hang, with that fact as a clause.
-pub(super) fn shortage(facts: &Facts) -> Option<(Shortage, String)> {
-    let lacking = no_remote_standby(facts).or_else(|| too_few_standbys(facts));
-    lacking.or_else(|| {
-        let seconds = facts.report(facts.leader()?)?.commits_wait_seconds?;
-        let fact = format!("commits have waited {seconds} s for the synchronous standbys");
-        Some((Shortage::Silent, fact))
-    })
-}
-
-fn no_remote_standby(facts: &Facts) -> Option<(Shortage, String)> {
-    let sites = Sites::of(&facts.view, &facts.config, facts.leader()?).filter(Sites::is_strict)?;
-    let applies = (facts.leader_record())
-        .is_some_and(|leader| leader.is_running() && joined::applies_defaults(leader));
-    let confirms = facts.standbys().any(|(name, record)| {
-        sites.is_remote(name.as_str())
-            && facts.view.sync.lists(name)
-            && super::tree::is_streaming(record)
-    });
-    (applies && !confirms && facts.etcd != EtcdState::Unavailable).then(|| {
-        let fact = format!(
-            "commits wait, because synchronous_cross_site is remote_only in strict mode, and no synchronous standby outside site {} is streaming",
-            sites.home
-        );
-        (Shortage::NoneRemote, fact)
-    })
-}
-
-fn too_few_standbys(facts: &Facts) -> Option<(Shortage, String)> {
-    let (sync, config) = (&facts.view.sync, &facts.config);
-    let strict = config.synchronous_mode_strict && config.is_synchronous();
-    let leader_runs = facts.leader_record().is_some_and(MemberRecord::is_running);
-    if !strict || !leader_runs || facts.etcd == EtcdState::Unavailable {
-        return None;
-    }
-    let streams = |standby: &&String| {
-        facts
-            .standbys()
-            .any(|(name, record)| name.same_standby(standby) && super::tree::is_streaming(record))
-    };
-    let spare = usize::try_from(sync.quorum).unwrap_or(usize::MAX);
-    let needed = sync.standbys.len().saturating_sub(spare).max(1);
-    (sync.standbys.iter().filter(streams).count() < needed).then(|| {
-        let whose = match config.unset.strict {
-            true => " (the default once three members have joined)",
-            false => "",
-        };
-        let fact = format!("commits wait, because synchronous_mode_strict is on{whose} and too few synchronous standbys are streaming");
-        (Shortage::TooFew, fact)
-    })
-}
-
 /// Members that run as a primary without the lock.
 pub fn second_primaries(facts: &Facts) -> Vec<Problem> {
     let writes =
@@ -368,12 +315,6 @@ pub fn defects(facts: &Facts) -> Vec<Problem> {
         .collect()
 }
 
-/// Whether a member says that it cannot use etcd.
-pub fn lacks_etcd(report: &MemberReport) -> bool {
-    let rule = report.rule.as_deref();
-    rule.is_some_and(|rule| ["failsafe", "leading-blind", "following-blind"].contains(&rule))
-}
-
 /// The problems that can be detected without the member's `GET /garden` response: its agent is
 /// unresponsive, or its guardian or a required watchdog does not work.
 pub fn from_outside(facts: &Facts, name: &MemberName, record: &MemberRecord) -> Option<Problem> {
@@ -438,7 +379,7 @@ pub fn no_report(scope: &str, name: &MemberName, why: &NoReport) -> Problem {
 fn last_decision(facts: &Facts, name: &MemberName, report: &MemberReport) -> Option<Problem> {
     let rule = report.rule.as_deref()?;
     // An outage of etcd is one problem, not one for each member.
-    if facts.etcd == EtcdState::Unavailable && lacks_etcd(report) && report.cause.is_none() {
+    if facts.etcd == EtcdState::Unavailable && report.lacks_etcd() && report.cause.is_none() {
         return None;
     }
     let (reason, action) = decision(&facts.scope, name, report)?;
@@ -460,26 +401,6 @@ pub fn replay_paused(report: &MemberReport) -> Option<Problem> {
     let action =
         "The agent resumes it unless the cluster is paused; PostgreSQL's log gives the cause";
     paused.then(|| Problem::new("WAL replay is paused", Some(action)))
-}
-
-/// A member whose data is intact, and whose PostgreSQL does not work for a reason that it reports.
-pub(super) fn correctable(facts: &Facts) -> Option<&MemberName> {
-    const CAUSES: [Cause; 10] = [
-        Cause::SessionsFail,
-        Cause::MissingLibrary,
-        Cause::BadConfiguration,
-        Cause::OutOfMemory,
-        Cause::PortInUse,
-        Cause::RestoreFailed,
-        Cause::ForeignTimeline,
-        Cause::WrongPassword,
-        Cause::LoginRejected,
-        Cause::NoDatabase,
-    ];
-    facts.members().map(|(name, _)| name).find(|name| {
-        let has_cause = |report: &MemberReport| CAUSES.iter().any(|cause| report.has_cause(*cause));
-        facts.report(name).is_some_and(has_cause) && !facts.lacks_data(name.as_str())
-    })
 }
 
 /// A primary is running out of transaction IDs, or of a similar counter.

@@ -1,5 +1,6 @@
 //! The replication tree: each member below the one from which it replicates.
 
+use super::facts::is_streaming;
 use super::forecast::{self, Loss};
 use super::{EtcdState, Facts, Problem, Severity, verdict};
 use crate::cluster_table::{self, MemberRow, WalCell};
@@ -152,10 +153,6 @@ fn node(facts: &Facts, row: MemberRow, record: &MemberRecord, problems: &[Proble
         site: row.site,
         name: row.name,
     }
-}
-
-pub(super) fn is_streaming(record: &MemberRecord) -> bool {
-    record.is_running() && record.replication_state.as_deref() == Some("streaming")
 }
 
 /// The member that `replicatefrom` names if it exists, otherwise the leader; `None` for the leader itself.

@@ -192,6 +192,12 @@ impl MemberReport {
         self.rule.as_deref() == Some(rule)
     }
 
+    /// Whether the member says that it cannot use etcd.
+    pub fn lacks_etcd(&self) -> bool {
+        let rule = self.rule.as_deref();
+        rule.is_some_and(|rule| ["failsafe", "leading-blind", "following-blind"].contains(&rule))
+    }
+
     /// Whether the last decision reports this cause.
     pub fn has_cause(&self, cause: Cause) -> bool {
         self.cause.as_deref() == Some(cause.id())

@@ -1,7 +1,7 @@
 //! The standby that would lose the fewest commits, and the steps that make it the leader.
 
 use super::{Action, MayLose, Step, works};
-use crate::overview::{Facts, problems};
+use crate::overview::Facts;
 use crate::rest::MemberReport;
 use proto::core::judge::election::Obstacle;
 use proto::core::judge::{confirmed, election, failsafe};
@@ -16,7 +16,7 @@ pub(super) fn steps(facts: &Facts) -> Vec<Step> {
     };
     let obstacles = facts.heard.obstacles(name, record);
     // Its key stays if only etcd's responses are lost, but it never reads the request.
-    let is_blind = facts.report(name).is_some_and(problems::lacks_etcd);
+    let is_blind = facts.report(name).is_some_and(|report| report.lacks_etcd());
     let blind = Some(name).filter(|_| is_blind);
     let repairs = match blind.or_else(|| blocks_without_etcd(facts, record)) {
         Some(name) => vec![

@@ -9,7 +9,8 @@ mod text;
 
 pub use text::{advice, sentences};
 
-use super::{EtcdState, Facts, problems};
+use super::shortage::{Shortage, shortage};
+use super::{EtcdState, Facts};
 use crate::rest::MemberReport;
 use crate::rest::live::SILENT;
 use proto::core::judge::tenure;
@@ -105,17 +106,6 @@ pub enum Awaited {
     Checkpoint,
 }
 
-/// Why commits wait for standbys.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shortage {
-    /// Too few stream for strict mode.
-    TooFew,
-    /// None streams outside the leader's site.
-    NoneRemote,
-    /// They confirm nothing.
-    Silent,
-}
-
 /// What only an operator can know.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verify {
@@ -182,7 +172,7 @@ pub(super) fn advice_for_waiting_commits(facts: &Facts) -> String {
 }
 
 fn for_waiting_commits(facts: &Facts) -> Vec<Step> {
-    let actions = match problems::shortage(facts) {
+    let actions = match shortage(facts) {
         None => Vec::new(),
         Some((why, _)) if facts.etcd != EtcdState::Available => {
             vec![Action::RepairStandby(why), Action::RepairEtcd]

@@ -1,7 +1,8 @@
 //! The steps in a cluster without a working primary.
 
 use super::{Action, Awaited, MayLose, Step, Verify, candidate, is_silent, last_leader, works};
-use crate::overview::{EtcdState, Facts, Forecast, problems};
+use crate::overview::{EtcdState, Facts, Forecast};
+use crate::rest::MemberReport;
 use proto::core::judge::tenure;
 use proto::core::reason::{Cause, Reason};
 use proto::dcs::{Initialize, PgRole, PgState, RecordState};
@@ -36,7 +37,7 @@ pub(super) fn steps(facts: &Facts) -> Vec<Step> {
         steps.push(Step::before_election(Action::Wait(Awaited::Election)));
     }
     steps.extend(for_forgotten_pause(facts));
-    if let Some(name) = problems::correctable(facts).filter(|_| last.is_empty()) {
+    if let Some(name) = correctable(facts).filter(|_| last.is_empty()) {
         steps.push(Step::before_election(Action::CorrectError(name.clone())));
         return steps;
     }
@@ -189,4 +190,24 @@ fn for_keepers(facts: &Facts, had_turn: Option<&MemberName>) -> impl Iterator<It
     ]
     .into_iter()
     .flatten()
+}
+
+/// A member whose data is intact, and whose PostgreSQL does not work for a reason that it reports.
+fn correctable(facts: &Facts) -> Option<&MemberName> {
+    const CAUSES: [Cause; 10] = [
+        Cause::SessionsFail,
+        Cause::MissingLibrary,
+        Cause::BadConfiguration,
+        Cause::OutOfMemory,
+        Cause::PortInUse,
+        Cause::RestoreFailed,
+        Cause::ForeignTimeline,
+        Cause::WrongPassword,
+        Cause::LoginRejected,
+        Cause::NoDatabase,
+    ];
+    facts.members().map(|(name, _)| name).find(|name| {
+        let has_cause = |report: &MemberReport| CAUSES.iter().any(|cause| report.has_cause(*cause));
+        facts.report(name).is_some_and(has_cause) && !facts.lacks_data(name.as_str())
+    })
 }

@@ -1,4 +1,5 @@
 use super::*;
+use crate::overview::problems;
 use crate::overview::tests::cluster;
 use crate::overview::{Overview, verdict};
 use serde_json::{Value, json};
