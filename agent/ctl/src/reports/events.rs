@@ -87,7 +87,8 @@ fn since(text: &str, now: &ZonedDateTime) -> CtlResult<WallTime> {
         )
     };
     let wall = |time: ZonedDateTime| WallTime(time.timestamp().as_millisecond());
-    if let Ok(span) = text.parse::<Span>() {
+    // A span may also be written as 07:30:00.
+    if let Some(span) = text.parse::<Span>().ok().filter(|_| !text.contains(':')) {
         return (now.checked_sub(span.abs())).map_or_else(|_| unclear(None), |at| Ok(wall(at)));
     }
     let yesterday = now.yesterday().unwrap_or_else(|_| now.clone());
