@@ -193,14 +193,17 @@ async fn run(cli: Cli) -> CtlResult<()> {
         });
     }
     match &cli.command {
-        Command::Init(args) => return setup::init(args),
-        Command::Join(args) => return setup::join(args).await,
-        Command::Replace(args) => return setup::replace(args).await,
-        Command::Add(args) => return setup::add(args).await,
-        Command::Install(args) => return setup::install(args),
-        Command::MakeCerts(args) => return setup::make_certs(args),
-        _ => {}
+        Command::Init(args) => setup::init(args),
+        Command::Join(args) => setup::join(args).await,
+        Command::Replace(args) => setup::replace(args).await,
+        Command::Add(args) => setup::add(args).await,
+        Command::Install(args) => setup::install(args),
+        Command::MakeCerts(args) => setup::make_certs(args),
+        _ => run_on_cluster(cli).await,
     }
+}
+
+async fn run_on_cluster(cli: Cli) -> CtlResult<()> {
     let session = Session::open(&cli.global)?;
     let session = &session;
     match cli.command {
@@ -238,7 +241,7 @@ async fn run(cli: Cli) -> CtlResult<()> {
         Command::Explain(args) => explain::explain(session, args).await,
         Command::Doctor(args) => doctor::doctor(session, args).await,
         Command::Monitoring(args) => reports::monitoring::monitoring(session, args).await,
-        // These commands were handled above, because they need no configuration.
+        // `run` handles these commands, because they need no configuration.
         Command::Completion(_) | Command::Man(_) | Command::FollowMembers(_) => Ok(()),
         Command::Init(_) | Command::Join(_) | Command::Replace(_) | Command::Add(_) => Ok(()),
         Command::Install(_) | Command::MakeCerts(_) => Ok(()),

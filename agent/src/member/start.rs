@@ -316,8 +316,8 @@ fn assemble(parts: Parts) -> (Member, Channels) {
     let (published, _) = watch::channel(Arc::new(unknown));
     let (requests, rest_events) = mpsc::channel(REQUESTS_MAX);
     let (done, done_events) = mpsc::channel(DONE_MAX);
-    let deadlines = Deadlines::connect(&parts.etcd, &parts.guardian, cluster.subscribe());
     let member = Member {
+        deadlines: Deadlines::connect(&parts.etcd, &parts.guardian, cluster.subscribe()),
         events: Recorder::spawn(&context.data_dir(), &parts.etcd, &parts.peers, &published),
         addresses: Comparer::spawn(parts.etcd.client().clone()),
         past: Past::open(&context.data_dir(), &settings.dynamic),
@@ -345,7 +345,6 @@ fn assemble(parts: Parts) -> (Member, Channels) {
         next_job: 0,
         next_request: 0,
         holder: Default::default(),
-        deadlines,
         grant: Default::default(),
         writer: Default::default(),
         replies: BTreeMap::new(),

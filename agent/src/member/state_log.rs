@@ -297,7 +297,7 @@ mod tests {
         let mut states: Vec<&String> = lines.iter().filter(|line| line.contains(state)).collect();
         assert_eq!(states.len(), 32, "one in each loop_wait");
         states.retain(|line| !line.ends_with(state));
-        let advice = "`gardenctl resume demo` ends the pause";
+        let advice = "`gardenctl explain` ends with the next step";
         assert_eq!(
             states,
             [

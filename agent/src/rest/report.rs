@@ -69,10 +69,7 @@ pub(super) async fn of_member(shared: &Shared, published: &Published) -> MemberR
         slots: slots(published),
         standby_flush_lsn: live::standby_flush_lsn(published),
         foreign_senders: Some(published.foreign_senders.clone()).filter(|names| !names.is_empty()),
-        // A primary keeps the setting from before its promotion, without effect.
-        target_timeline: sample(published)
-            .filter(|sample| sample.in_recovery)
-            .and_then(|sample| sample.target_timeline),
+        target_timeline: target_timeline(published),
         trouble: published.trouble,
         wraparound: postgres.vitals.with(|found| found.shortage),
         auto_reinit_ms: published.postgres.last_reinit.at().map(|at| at.0),
@@ -94,6 +91,13 @@ pub(super) async fn of_member(shared: &Shared, published: &Published) -> MemberR
         progress: postgres.progress.progress(),
         unreadable: Vec::new(),
     }
+}
+
+/// A primary keeps the setting from before its promotion, without effect.
+fn target_timeline(published: &Published) -> Option<proto::wal::Timeline> {
+    sample(published)
+        .filter(|sample| sample.in_recovery)?
+        .target_timeline
 }
 
 fn unless_empty(names: &[String]) -> Option<Vec<String>> {

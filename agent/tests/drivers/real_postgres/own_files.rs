@@ -203,7 +203,10 @@ fn a_mount_point_keeps_them_and_doctor_warns_of_it() {
 }
 
 async fn problems(node: &Node) -> String {
-    format!("{:?}", preflight::problems(&node.ctx).await)
+    format!(
+        "{:?}",
+        preflight::problems(&node.ctx, &Default::default()).await
+    )
 }
 
 #[test]

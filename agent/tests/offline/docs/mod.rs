@@ -61,7 +61,10 @@ fn rules_are_those_of_the_code() {
 
 /// The metrics of a leader that has a value for every series.
 fn all_series() -> String {
-    let mut published = leader(&FakeEtcd::default());
+    let etcd = FakeEtcd::default();
+    etcd.put("leader", "gd-a");
+    etcd.put("members/gd-a", r#"{"state": "running", "role": "primary"}"#);
+    let mut published = leader(&etcd);
     published.rule = String::from("leading");
     published.cause = Some(proto::core::reason::Cause::DiskFull);
     let page = garden_report::metrics::page(&published, true, 0, clock::now());
