@@ -47,6 +47,8 @@ fn best(facts: &Facts) -> Option<(&MemberName, &MemberRecord)> {
             facts.heard.may_lead(name, record),
             record.timeline,
             is_complete(facts, name, record),
+            // A primary that has lost only its key is ahead, whatever it has last published.
+            record.is_primary(),
             record.position(),
             facts.view.sync.lists(name),
         )
