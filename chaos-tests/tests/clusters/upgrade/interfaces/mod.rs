@@ -136,8 +136,9 @@ fn promised() -> Result<Facts> {
         let text = std::fs::read_to_string(file?.path())?;
         promised.extend(text.lines().map(str::to_owned));
     }
-    // `/failsafe` responds with 502 while there is no list of members. 0.1.0 kept none by default.
-    promised.retain(|fact| !fact.ends_with("/failsafe: 502"));
+    // Second names of `doctor`'s checks. The changelog has the upgrade step.
+    let given_up = [": OK pending", ": OK servers", ": OK synchronous mode"];
+    promised.retain(|fact| !given_up.iter().any(|row| fact.ends_with(row)));
     ensure!(!promised.is_empty(), "no release was recorded");
     Ok(promised)
 }
