@@ -13,9 +13,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 
-/// The address from which this host's checks come.
-pub const SOURCE: &str = "127.0.0.9";
-
 /// Stands for PostgreSQL in HAProxy's first file. It never closes a session, like a machine that has frozen.
 pub const SILENT_PORT: u16 = 5999;
 
@@ -56,16 +53,12 @@ impl SilentSession {
 }
 
 impl<'c> Host<'c> {
-    /// A host with this `haproxy.cfg`, after an owner's edit that sets [`SOURCE`].
+    /// A host with this `haproxy.cfg`.
     pub fn new(cluster: &'c Cluster, config: &str) -> Result<Self> {
         let dir = cluster.dir().join("host");
         std::fs::create_dir(&dir)?;
         let host = Self { cluster, dir };
-        let sourced = format!("source {SOURCE}\n    option httpchk OPTIONS");
-        host.write(
-            "haproxy.cfg",
-            &config.replace("option httpchk OPTIONS", &sourced),
-        )?;
+        host.write("haproxy.cfg", config)?;
         Ok(host)
     }
 

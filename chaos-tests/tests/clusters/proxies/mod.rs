@@ -8,7 +8,7 @@ use chaos_tests::steps::{BOOTSTRAP_LIMIT, SETTLE_LIMIT};
 use chaos_tests::template::SCOPE;
 use chaos_tests::{Builder, Cluster, Member, cluster_test, wait};
 use garden_ctl::proxy::{self, Server};
-use host::{Host, SILENT_PORT, SOURCE, SilentSession};
+use host::{Host, SILENT_PORT, SilentSession};
 use nix::sys::signal::Signal;
 use serde_json::json;
 
@@ -26,11 +26,16 @@ async fn cluster() -> Result<(Cluster, usize, usize)> {
     Ok((cluster, settled.leader, next))
 }
 
-/// A configuration whose only server is this member.
+/// The address from which a host's checks come.
+const SOURCE: &str = "127.0.0.9";
+
+/// A configuration whose only server is this member, after an owner's edit that sets [`SOURCE`].
 fn only(member: &Member, port: u16) -> Result<String> {
     let server = Server::with_ports(&member.name, "127.0.0.1", port, member.rest_port);
     let server = server.map_err(anyhow::Error::msg)?;
-    Ok(proxy::haproxy_cfg(&[server], Some(SCOPE), None))
+    let sourced = format!("source {SOURCE}\n    option httpchk OPTIONS");
+    let file = proxy::haproxy_cfg(&[server], Some(SCOPE), None);
+    Ok(file.replace("option httpchk OPTIONS", &sourced))
 }
 
 async fn switchover(cluster: &Cluster, to: &Member) -> Result<String> {
