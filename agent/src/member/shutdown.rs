@@ -10,7 +10,7 @@ use proto::dcs::hosts::{Host, Hosts};
 impl Member {
     pub(super) fn terminate(&mut self) {
         let requests = &mut self.observation.requests;
-        requests.ends_container = garden_guardian::supervise::ends_container();
+        requests.ends_container = self.replaced || garden_guardian::supervise::ends_container();
         let was_parking = std::mem::take(&mut self.parking);
         if std::mem::replace(&mut requests.shutdown, true) && !was_parking {
             requests.urgency = Urgency::Now;
@@ -40,6 +40,8 @@ impl Member {
             systemd::stopping();
             self.observation.requests.shutdown = true;
             self.observation.requests.urgency = Urgency::Now;
+            // No agent returns to this host, so PostgreSQL must stop even in pause.
+            self.observation.requests.ends_container = true;
         }
     }
 
