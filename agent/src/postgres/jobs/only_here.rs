@@ -40,7 +40,10 @@ pub(super) async fn is_saved(job: &JobCx, found: &Found) -> Result<(), String> {
             _ => Some((tail.timeline, tail.fork)),
         },
     };
-    copy_unarchived(job, fork).await.map(drop)
+    match copy_unarchived(job, fork).await? {
+        true => Ok(()),
+        false => Err("the archive lacks WAL that no agent would archive later".into()),
+    }
 }
 
 /// Copies aside the WAL before `fork` that the archive lacks, and returns whether the agents will archive it later.
@@ -50,7 +53,7 @@ pub(super) async fn copy_unarchived(
 ) -> Result<bool, String> {
     // The recovery before a rewind marks segments as ready even then.
     if archive::setting(job, "archive_mode").await.as_deref() == Some("off") {
-        return Ok(false);
+        return Ok(true);
     }
     let control = controldata::read_all(job.ctx()).await;
     let control = control.map_err(|err| chain(&err))?;
