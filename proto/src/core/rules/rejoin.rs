@@ -378,7 +378,11 @@ fn runs_as_primary(cx: &Context, member: &MemberName) -> bool {
 /// Whether the remote primary has left the timeline that is our numeric `recovery_target_timeline`. The stream then ends,
 /// so [`watch_the_stream`] has its history fetched. The worst case: a second restart, if the first finds no history file.
 pub fn remote_has_moved_on(cx: &Context, leader: &MemberName, sample: &SqlSample) -> bool {
-    let timelines = sample.target_timeline.zip(lineage(cx, leader));
+    // The source may itself be a standby, whose history `lineage` ignores.
+    let asked = upstream::trunk(cx, leader).map(|(name, _)| name);
+    let theirs = (cx.seen.lineage.as_ref())
+        .filter(|l| Some(&l.leader) == asked.as_ref() && cx.seen.now.since(l.at) < LINEAGE_FRESH);
+    let timelines = sample.target_timeline.zip(theirs);
     cx.settings.cluster.standby_cluster.is_some()
         && timelines.is_some_and(|(ours, theirs)| ours < theirs.history.timeline)
 }

@@ -118,10 +118,11 @@ fn stream(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -> Reason {
 /// Whether a numeric `recovery_target_timeline` keeps this standby from following the leader. PostgreSQL looks for a
 /// newer timeline only with `latest`, and reads that setting only at startup.
 fn is_bound_to_an_old_timeline(cx: &Context, leader: &MemberName, sample: &SqlSample) -> bool {
-    let is_site = cx.settings.cluster.standby_cluster.is_some();
-    let theirs = cx
-        .member(leader)
-        .filter(|member| is_site || member.is_primary());
+    // A start asks the source too. The standby leader may be on a stray timeline, which no restart would reach.
+    if cx.settings.cluster.standby_cluster.is_some() {
+        return !cx.paused() && rejoin::remote_has_moved_on(cx, leader, sample);
+    }
+    let theirs = cx.member(leader).filter(|member| member.is_primary());
     let theirs = theirs.and_then(|member| member.timeline);
     !cx.paused()
         && sample
