@@ -137,6 +137,20 @@ fn a_switchover_ends_while_the_archive_is_slow() {
 }
 
 #[test]
+fn a_leader_that_is_stopped_by_hand_is_replaced_while_its_archiver_hangs() {
+    scene(3, with_archive(json!("quorum")), async |scene| {
+        let leader = scene.member(0)?;
+        archive_segment(leader).await?;
+        let closed = archive(&scene)?.with_extension("closed");
+        std::fs::write(&closed, "")?;
+        scene.cluster.pg_ctl(leader, &["stop", "--no-wait"])?;
+        scene.writes_on(&[1, 2]).await?;
+        std::fs::remove_file(closed)?;
+        scene.finish().await
+    });
+}
+
+#[test]
 fn a_promotion_does_not_take_a_timeline_that_a_hanging_archive_has() {
     skips_a_hidden_timeline(false);
 }

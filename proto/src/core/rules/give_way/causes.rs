@@ -79,7 +79,12 @@ fn slow_start(cx: &Context) -> Option<Finding> {
         false => cx.settings.cluster.primary_start_timeout,
     };
     // The job of a restart has already waited for its own timeout.
-    let limit = limit.saturating_sub(waited.unwrap_or_default());
+    let mut limit = limit.saturating_sub(waited.unwrap_or_default());
+    // Somebody else has stopped the server, which has nothing to recover, and waits for its archiver without a limit.
+    // The worst case: a failover instead of a late restart, and the agents archive the remaining WAL.
+    if cx.seen.job.is_none() && control.is_some_and(|c| c.state == ControlState::ShutDown) {
+        limit = limit.min(cx.settings.cluster.timing.ttl());
+    }
     (starts && cx.request().is_none()).then_some((Cause::SlowStart, since, limit))
 }
 
