@@ -202,7 +202,11 @@ fn put_services(bundle: &Bundle) -> CtlResult<Vec<&'static str>> {
         units.push(PGBOUNCER_UNIT.name);
     }
     units.push(FOLLOW_UNIT.name);
-    let problems = host::problems(true)?;
+    // An agent that runs has passed this check, and its unfinished clone would fail it.
+    let problems = match systemd::runs(AGENT.name)? {
+        true => Vec::new(),
+        false => host::problems(true)?,
+    };
     if !problems.is_empty() {
         let lines = problems.iter().map(|line| format!("  {line}")).collect();
         return lists(
