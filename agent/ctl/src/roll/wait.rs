@@ -7,6 +7,7 @@ use crate::access::session::Session;
 use crate::error::{CtlResult, chain, says};
 use garden_report::rest::MemberReport;
 use proto::config::Tags;
+use proto::core::judge::sites::Sites;
 use proto::core::reason::Cause;
 use proto::dcs::MemberRecord;
 use proto::ids::MemberName;
@@ -125,7 +126,12 @@ impl Health {
             }
         }
         let have = named_standbys(cluster).min(confirming(cluster, leader).unwrap_or(usize::MAX));
-        let wanted = self.synchronous;
+        // Commits wait only for other sites, and a new leader may have fewer standbys there.
+        let sites = Sites::of(&cluster.view, &cluster.config, leader);
+        let remote = sites.map(|sites| sites.remote_standbys().len());
+        let wanted = self
+            .synchronous
+            .min(remote.filter(|n| *n > 0).unwrap_or(usize::MAX));
         (have < wanted).then(|| format!("{have} of {wanted} standbys are synchronous"))
     }
 }

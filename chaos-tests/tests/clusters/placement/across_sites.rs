@@ -228,6 +228,22 @@ fn a_switchover_to_the_neighbour_succeeds_under_strict_remote_only() {
 }
 
 #[test]
+fn a_roll_ends_with_a_leader_that_has_fewer_remote_standbys() {
+    let dynamic = json!({"synchronous_mode": "quorum", "synchronous_cross_site": "prefer_remote"});
+    let place = |builder: Builder| {
+        let site = |index| json!({"site": if index == 0 { "east" } else { "west" }});
+        Ok((0..3).fold(builder, |builder, index| builder.node(index, site(index))))
+    };
+    scene_with(3, dynamic, place, async |scene| {
+        let has_both = |key: &Value| key["sync_standby"] == "node2,node3";
+        scene.cluster.key_until("sync", "both", has_both).await?;
+        scene.cluster.ctl_ok(&["roll", "--all", "--force"]).await?;
+        scene.writes_on(&[1, 2]).await?;
+        scene.finish().await
+    });
+}
+
+#[test]
 fn doctor_finds_a_cluster_that_ignores_its_sites_and_a_leader_without_one() {
     in_two_sites(json!({"synchronous_mode": "quorum"}), async |scene| {
         let set = |value: Value| {
