@@ -3,6 +3,7 @@
 use super::route;
 use crate::postgres::PgContext;
 use garden_client::pooler::{Console, State};
+use garden_client::postgres::ConnectError;
 use proto::config::Pooler;
 use tokio::task::JoinSet;
 
@@ -85,6 +86,9 @@ async fn of_route(ctx: &PgContext, pooler: &Pooler) -> Option<String> {
     match route(&ctx.config()).probe(address).await {
         Ok(true) => None,
         Ok(false) => Some(format!("the probe address {address} leads to a standby")),
+        Err(err @ ConnectError::Silent(_)) => Some(format!(
+            "the probe address {address} cannot be used, so clients are held longer than needed: {err}"
+        )),
         Err(err) => Some(format!(
             "the probe address {address} cannot be used, so clients are held longer than needed: {err}. With TLS, the \
              members' certificates must name it (`make-certs --renew --also`)"
