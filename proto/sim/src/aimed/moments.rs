@@ -60,7 +60,8 @@ impl Aim<'_> {
 /// The response to the leader's last check arrives seconds after its standbys have challenged it. Then the agent
 /// freezes, so it cannot stop PostgreSQL cleanly before the deadline.
 fn late_answer(aim: &mut Aim<'_>) {
-    let (from, slow) = (aim.ms(200, 900), aim.ms(400, 1_000));
+    // Several periods of the checks and the heartbeats, whose phases depend on the cluster's start.
+    let (from, slow) = (aim.ms(2_000, 12_000), aim.ms(400, 1_200));
     let lasts = 3 * aim.config.native.wait_ms;
     aim.cut(Kind::CutAgents, aim.p, aim.a, (from, lasts));
     aim.cut(Kind::CutAgents, aim.p, aim.b, (from, lasts));
