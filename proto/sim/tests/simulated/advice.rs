@@ -78,10 +78,16 @@ fn follow(runs: u64) -> BTreeMap<&'static str, (u64, u64)> {
 #[test]
 fn commits_that_wait_on_a_primary_without_its_agent_continue_once_that_agent_runs() {
     let plan = stranded(schedules::standby_restarts_without_leader(), WILLING);
-    with_seeds(10, plan, |run| {
-        run.reached("advice: start the last leader's agent")
-            && run.count("operator-follows-advice") == 1
+    let was_needed = std::cell::Cell::new(false);
+    with_seeds(10, plan, |run| match run.count("operator-follows-advice") {
+        // The restarted standby has every commit, and may win an election first.
+        0 => run.pause < 10 * sim::clock::SEC,
+        steps => {
+            was_needed.set(true);
+            steps == 1 && run.reached("advice: start the last leader's agent")
+        }
     });
+    assert!(was_needed.get());
 }
 
 #[test]
