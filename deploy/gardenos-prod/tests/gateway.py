@@ -8,7 +8,15 @@ that the gateway serves exactly these.
 """
 
 import base64
+import contextlib
+import http.client
+import pathlib
+import re
+import shutil
+import socket
 import sys
+import tempfile
+import time
 import urllib.parse
 from collections.abc import Iterator
 
@@ -132,6 +140,43 @@ def check_browsers(port):
         yield "OPTIONS of an upload does not reach Storage"
 
 
+def check_other_sites(port: int) -> Iterator[str]:
+    """A browser adds the dashboard's password to the requests of any page. Older browsers send no Sec-Fetch-Site."""
+    own, other = "https://garden.example.net", "https://other.example.org"
+    for method, origin, site, wanted in (
+            ("POST", other, "cross-site", 403), ("POST", "https://app.example.net", "same-site", 403), ("DELETE", other, "cross-site", 403),
+            ("POST", other, None, 403), ("POST", "null", None, 403), ("POST", f"{own}.example.org", None, 403), ("POST", f"{own}:3000", None, 403),
+            ("POST", own, "same-origin", 200), ("POST", own, None, 200),
+            # A proxy that replaces Host, a script, and a link.
+            ("POST", "https://public.example.net", "same-origin", 200), ("POST", None, None, 200), ("GET", None, "cross-site", 200)):
+        headers = {name: value for name, value in (("Host", "garden.example.net"), ("Origin", origin), ("Sec-Fetch-Site", site)) if value}
+        status, _, seen = ask(port, method, "/api/platform/pg-meta/default/query", password | headers)
+        if (status, "service" in seen) != (wanted, wanted == 200):
+            yield f"{method} to Studio from {origin} ({site}): {status}; wanted {wanted}"
+    for path in ("/auth/v1/token", "/auth/v1/callback", "/rest/v1/customers", "/storage/v1/object/a/b"):
+        if ask(port, "POST", path, key(anon) | {"Origin": other, "Sec-Fetch-Site": "cross-site"})[0] != 200:
+            yield f"an application on another site cannot use {path}"
+
+
+def check_idle(port: int) -> Iterator[str]:
+    """The proxy in front must close an idle connection first, or a request that it sends just then fails."""
+    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=30)
+    try:
+        for pause in (0, 12):
+            time.sleep(pause)
+            connection.request("GET", "/auth/v1/settings", headers=key(anon))
+            connection.getresponse().read()
+    except ConnectionError:
+        yield "an idle connection is closed within 12 s"
+    connection.close()
+    # The shorter one applies. The manual sets the balancer to 300 s, which is too long to wait for.
+    frontend = (pathlib.Path(sys.argv[1]) / "20-gateway.cfg").read_text().partition("\nfrontend gateway")[2].partition("\nbackend ")[0]
+    for name in ("client", "http-keep-alive"):
+        found = re.search(rf"timeout {name} (\d+)s", frontend)
+        if not found or int(found[1]) <= 300:
+            yield f"timeout {name} is not longer than the balancer's"
+
+
 def check_files(port):
     """Studio has the same origin, so no file that somebody uploaded may run script there."""
     for kind, sandboxed in (("image/svg+xml", True), ("text/html; charset=utf-8", True), ("application/xhtml+xml", True),
@@ -150,19 +195,51 @@ def check_uploads(port: int) -> Iterator[str]:
         yield "Storage is asked to close the connection after its response"
 
 
+def is_limited(port: int, address: str) -> bool:
+    """Sends 1,500 requests, with their number in place of {} in the address. They are pipelined, so that even a busy machine exceeds the limit."""
+    request = f"OPTIONS /rest/v1/a HTTP/1.1\r\nHost: a\r\nAccess-Control-Request-Method: GET\r\nX-Forwarded-For: {address}\r\n"
+    for first in range(0, 1500, 100):
+        with contextlib.suppress(ConnectionError), socket.create_connection(("127.0.0.1", port), 30) as connection:
+            connection.sendall(("\r\n".join(request.format(first + n) for n in range(100)) + "Connection: close\r\n\r\n").encode())
+            while connection.recv(65536):
+                pass
+    return ask(port, "GET", "/auth/v1/settings", {"X-Forwarded-For": address.format(1500)})[0] == 429
+
+
 def check_limit(port):
     """Behind a TLS proxy, all clients share its address. One busy client must not block the others."""
-    busy, other = {"X-Forwarded-For": "198.51.100.1"}, {"X-Forwarded-For": "198.51.100.2"}
+    other = {"X-Forwarded-For": "198.51.100.2"}
     forged = key(service) | {"X-Forwarded-For": "198.51.100.9, 198.51.100.3", "X-Real-IP": "198.51.100.9"}
     if ask(port, "GET", "/auth/v1/settings", forged)[2]["headers"].get("x-real-ip") != "198.51.100.3":
         yield "a client can choose the address that Auth's limits count"
-    statuses = {ask(port, "GET", "/auth/v1/settings", busy)[0] for _ in range(1100)}
-    if 429 not in statuses:
+    if not is_limited(port, "198.51.100.1"):
         yield "no limit for one address"
     if not rejected_addresses():
         yield "scripts/watch cannot see the rejections"
     if ask(port, "GET", "/auth/v1/settings", other)[0] == 429:
         yield "one busy client behind the proxy shuts out the others"
+
+
+def check_ipv6_limit(port: int) -> Iterator[str]:
+    """A client can choose any address of its /64. A proxy may also write IPv4 addresses in IPv6's form."""
+    before = rejected_addresses()
+    for busy, other in (("2001:db8:0:1::1", "2001:db8:0:2::1"), ("2001:db8:0:3::{}", "2001:db8:0:4::1"), ("::ffff:198.51.100.4", "::ffff:198.51.100.5")):
+        if not is_limited(port, busy):
+            yield f"no limit for {busy}"
+        if ask(port, "GET", "/auth/v1/settings", {"X-Forwarded-For": other})[0] == 429:
+            yield f"{busy} shuts out {other}"
+    if rejected_addresses() != before + 3:
+        yield f"scripts/watch sees {rejected_addresses() - before} of 3 rejected clients"
+
+
+def on_kubernetes() -> Iterator[str]:
+    """With the file that deploy/kubernetes/gardenos/prepare adds."""
+    with tempfile.TemporaryDirectory() as directory:
+        shutil.copytree(sys.argv[1], directory, dirs_exist_ok=True)
+        (pathlib.Path(directory) / "12-kubernetes.cfg").write_text("global\n    setenv GARDENOS_KUBERNETES yes\n    setenv GARDENOS_BALANCER 127.0.0.1\n")
+        with haproxy(directory) as port:
+            for check in (check_requests, check_other_sites, check_idle, check_limit, check_ipv6_limit):
+                yield from (f"on Kubernetes: {line}" for line in check(port(8000)))
 
 
 def check_parts(port, parts):
@@ -185,12 +262,13 @@ def main():
         sys.exit(bool(wrong))
     with haproxy(sys.argv[1]) as port:
         # The rate limit is tested last, because that exhausts it for this address.
-        wrong = [line for check in (check_requests, check_tokens, check_browsers, check_files, check_uploads, check_limit)
-                 for line in check(port(8000))]
+        checks = check_requests, check_tokens, check_browsers, check_other_sites, check_idle, check_files, check_uploads, check_limit, check_ipv6_limit
+        wrong = [line for check in checks for line in check(port(8000))]
+    wrong += on_kubernetes()
     print(*wrong, sep="\n", end="\n" if wrong else "")
     if wrong:
         sys.exit(f"the gateway: {len(wrong)} answers are wrong")
-    print(f"    gateway: {len(requests) + len(tokens)} requests, preflights, uploaded files: as they should be")
+    print(f"    gateway: {len(requests) + len(tokens)} requests, preflights, other sites, uploaded files, limits: as they should be")
 
 
 main()
