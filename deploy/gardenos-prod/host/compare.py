@@ -22,7 +22,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 # The reasons that can affect an application begin with these words, and are printed first.
-LOSSES = ("omitted by", "not moved", "webhooks", "settings that", "privileges on", "the stack's locale")
+LOSSES = ("omitted by", "not moved", "webhooks", "settings that", "privileges on", "the stack's locale", "unlogged")
 
 
 class Key(NamedTuple):
@@ -70,6 +70,14 @@ def essence(expression: str) -> str:
     """Drops what changes when PostgreSQL parses its own output: parentheses, aliases, qualifiers and casts to text."""
     noise = r'::(?:text|character varying)(?:\[\])?| AS (?:\w+|"[^"]+")(?=[,)\n;])|(?:\b[^\W\d]\w*|"[^"]+")\.|[\s()"]'
     return re.sub(rf"('[^']*')|{noise}", lambda match: match[1] or "", expression)
+
+
+def as_logged(fact: Fact) -> list[Fact]:
+    """What sql/logged.sql can make of an unlogged table or sequence."""
+    if not fact.value.startswith("persistence u,"):
+        return []
+    logged = fact.value.replace("persistence u,", "persistence p,", 1)
+    return [Fact(value, fact.expression) for value in (logged, re.sub("replica identity .", "replica identity f", logged, count=1))]
 
 
 def repairs(old: dict[Key, Fact], new: dict[Key, Fact], database: str) -> Iterator[str]:
@@ -125,6 +133,8 @@ class Comparison:
             return "not moved; create them again if you need them", str(key)
         if found := self.of_roles(key):
             return found
+        if old and new and self.restored.get(key) == old and new in as_logged(old):
+            return "unlogged before, and now logged, so that a switchover keeps the contents", str(key)
         if self.added(key):
             return "added for the stack", name
         return self.rewritten(key, old, new) if old and new else None

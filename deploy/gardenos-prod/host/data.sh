@@ -173,6 +173,7 @@ restore_database() {
 # webhooks are triggers that call pg_net; without it, they would make every write to their tables fail.
 complete_database() {
     {
+        [ "${keep_unlogged:-no}" = yes ] || queries logged
         cat "$stack/postgres/pooler.sql"
         [ "$2" != "$(setting_or POSTGRES_DB postgres)" ] || cat "$stack/postgres/schemas.sql"
         cat <<'SQL'

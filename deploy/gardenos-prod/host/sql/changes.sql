@@ -1,4 +1,4 @@
--- Follows jobs.sql and extensions.sql. Prints a sentence for each object that is omitted, or that fails without an omitted extension.
+-- Follows jobs.sql and extensions.sql. Prints a sentence for each object that is omitted or changed, or that fails without an omitted extension.
 -- PostgreSQL records no dependencies for the text of a function or job, so the text is searched.
 omitted(extname, schema, name, suffix) as (
     select extname, pronamespace::regnamespace::text, proname::text, '"?\s*\(' from lost join pg_proc p on (p.tableoid, p.oid) = (classid, objid)
@@ -23,6 +23,9 @@ changes(rank, sentence) as (
     union all select 4, format('the %s %s is omitted', type, identity)
         from (select classid, objid from lost except select classid, objid from members) dependents, pg_identify_object(classid, objid, 0)
         where classid in ('pg_class'::regclass, 'pg_foreign_server'::regclass, 'pg_constraint'::regclass)
+    union all select 5, format('the unlogged %s %s becomes logged, because each switchover would empty it', case relkind when 'S' then 'sequence' else 'table' end, oid::regclass)
+            || case when relkind = 'r' then '; writes to it get slower' || coalesce((select ', and publications of all tables include it' from pg_publication where puballtables limit 1), '') else '' end
+        from pg_class c where relpersistence = 'u' and relkind in ('r', 'S') and (c.tableoid, c.oid) not in (select classid, objid from lost)
     union all select 5, format('the subscription %I is not moved', subname) from pg_subscription join pg_database d on d.oid = subdbid where datname = current_database()
     union all select 5, format('the replication slot %I is not moved', slot_name) from pg_replication_slots where database = current_database() and not temporary)
 select current_database() || ': ' || sentence from changes where sentence is not null order by rank, sentence;

@@ -1,0 +1,86 @@
+# shellcheck shell=bash
+# Tests that a move keeps what a dump does not protect: the rows of unlogged tables, and the server's settings. Uses the
+# local servers of data.sh. Sourced by deploy/gardenos-prod/test.
+# shellcheck disable=SC2154 # project, work and stack are set by the test
+
+behaviour_checks() {
+    local check
+    chmod 711 "$work"
+    for check in unlogged_rows_survive upgrade_keeps_unlogged; do
+        # `|| die` would disable `set -e` inside the function.
+        between_servers "$check" &
+        wait $! || die "$check has failed"
+    done
+}
+
+# between_servers FUNCTION: runs it with the host's functions, an empty old server and a bootstrapped new one. Needs a subshell.
+between_servers() {
+    local copy=new files=$stack outer=$work
+    local work=$outer/$1
+    install -d -m 711 "$work"
+    trap 'end_servers' EXIT
+    server old
+    server new
+    install -m 644 "$stack/runtime/postgres-1/role-passwords.psql" "$work/new/"
+    cp -r "$stack/postgres" "$work/new/scripts"
+    chmod -R a+rX "$work/new/scripts"
+    as_postgres new env "GARDENOS_AGENT_DIR=$work/new" bash "$work/new/scripts/post-bootstrap" "host=$work/new user=postgres dbname=postgres"
+    docker_here
+    # shellcheck source=deploy/gardenos-prod/scripts/lib.sh
+    source "$project/deploy/gardenos-prod/scripts/lib.sh"
+    # shellcheck source=deploy/gardenos-prod/host/old.sh
+    source "$project/deploy/gardenos-prod/host/old.sh"
+    # shellcheck source=deploy/gardenos-prod/host/data.sh
+    source "$project/deploy/gardenos-prod/host/data.sh"
+    # shellcheck source=deploy/gardenos-prod/host/changes.sh
+    source "$project/deploy/gardenos-prod/host/changes.sh"
+    old() { as_postgres old env "PGOPTIONS=$old_options" "$@"; }
+    LEAVE_OUT='' image=none var=$work/var stack=$files settings=$work/settings
+    mkdir "$var"
+    : >"$settings"
+    "$1"
+    end_servers
+    trap - EXIT
+}
+
+in_old() { copy=old in_new "$@"; }
+
+move() {
+    dump_old "$var/final" >/dev/null
+    restore_all new "$var/final" >/dev/null
+    compare_all new "$var/final" locked >"$work/compare.log"
+}
+
+unlogged_rows_survive() {
+    local name query="select (select count(*) from carts), (select count(*) from hens join eggs on hen = hens.id), (select count(*) from visits), nextval('tickets')"
+    in_old postgres "set client_min_messages = error;
+        create unlogged table carts(id int); insert into carts select generate_series(1, 500);
+        create unlogged table hens(id serial primary key, egg int); create unlogged table eggs(id int primary key, hen int references hens);
+        alter table hens add constraint \"from an egg\" foreign key (egg) references eggs on delete cascade not valid;
+        comment on constraint \"from an egg\" on hens is 'it''s a cycle'; insert into hens default values; insert into eggs values (1, 1);
+        create table visits(day int) partition by list (day); create unlogged table \"Today's\" partition of visits default; insert into visits values (1), (2);
+        create unlogged sequence tickets; select setval('tickets', 41);
+        create publication everything for all tables" >/dev/null
+    move
+    # Recovery empties unlogged relations, after a crash as on a standby that is promoted.
+    as_postgres new pg_ctl -D "$work/new/data" -m immediate -w -s -l "$work/new/log" restart 9>&-
+    [ "$(in_new postgres "$query")" = '500|1|2|42' ] || die "rows of unlogged tables are lost in a recovery: $(in_new postgres "$query")"
+    in_new postgres 'update carts set id = 0; delete from visits' || die "a table without a key is now published, and cannot be changed"
+    [ "$(in_new postgres 'insert into hens default values returning id')" = 2 ] || die "the sequence of an unlogged table starts again"
+    [ "$(in_old postgres "select relpersistence from pg_class where relname = 'carts'")" = u ] || die "the old database was changed"
+    database_changes >"$work/changes.log"
+    for name in public.carts "public.\"Today's\"" public.tickets; do
+        grep -F "$name" "$work/changes.log" | grep -q 'becomes logged' || die "the list of changes does not name $name"
+        grep -qF "$name" "$work/compare.log" || die "the comparison does not name $name"
+    done
+    in_new postgres 'alter table eggs enable row level security'
+    ! compare_all new "$var/final" locked >/dev/null 2>"$work/compare.log" || die "a damaged copy passes the comparison"
+    grep -qx '    postgres: table public.eggs' "$work/compare.log" || die "any change to a table that was unlogged passes the comparison"
+    echo "    the rows of unlogged tables survive a recovery after the move"
+}
+
+upgrade_keeps_unlogged() {
+    in_old postgres 'create unlogged table cache as select 1 as n'
+    keep_unlogged=yes move
+    [ "$(in_new postgres "select relpersistence, n from pg_class, cache where relname = 'cache'")" = 'u|1' ] || die "a major upgrade changes an unlogged table"
+}
