@@ -9,6 +9,7 @@ database_changes() {
     done 5< <(old_databases)
     old_admin "select format('the database %I has the locale %s; the stack''s en_US.UTF-8 can change the sort order', datname, datcollate)
         from pg_database where not datistemplate and datcollate !~* '^en_US.utf-?8'"
+    old_settings other-settings
     [[ ,$LEAVE_OUT, != *,_supabase,* ]] || echo "the database _supabase (analytics and Supavisor) is not moved"
     old_admin "select format('the role %I cannot log in until it gets a new password: its old one is MD5', rolname) from pg_authid where rolcanlogin and rolpassword like 'md5%'
         union all select 'REST accepts an update or delete without a filter, because safeupdate is not available' from pg_db_role_setting where setconfig::text ~ 'safeupdate'"

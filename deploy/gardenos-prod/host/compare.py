@@ -2,6 +2,8 @@
 
     compare.py repairs OLD NEW DATABASE
         prints the SQL for the privileges that a dump cannot restore
+    compare.py settings OLD EMPTY
+        prints the SQL that gives the new server the old one's settings
     compare.py report OLD EMPTY RESTORED NEW ACCEPTED locked|live
         prints each intended difference, and exits with 1 if there is any other difference
 
@@ -96,6 +98,14 @@ def repairs(old: dict[Key, Fact], new: dict[Key, Fact], database: str) -> Iterat
                 yield f"grant {privilege.rstrip('*')} on {fact.target} to {role}{option};"
 
 
+def settings(old: dict[Key, Fact], empty: dict[Key, Fact]) -> Iterator[str]:
+    """Like a configuration file, ALTER ROLE ALL yields to the settings of roles and databases. But it is also in each backup."""
+    for key, fact in old.items():
+        if key.object == "server" and empty.get(key) != fact:
+            name, value = key.aspect.removeprefix("setting ").replace('"', '""'), fact.value.replace("'", "''")
+            yield f"""alter role all set "{name}" = '{value}';"""
+
+
 @dataclasses.dataclass
 class Comparison:
     old: dict[Key, Fact]
@@ -131,6 +141,9 @@ class Comparison:
             return "the new version of the extension must be in the schema pg_catalog", str(key)
         if key.object.startswith(("subscription ", "tablespace ", "replication slot ", "all roles")) and not new:
             return "not moved; create them again if you need them", str(key)
+        if key.object == "all roles" and key._replace(object="server") in self.old:
+            # The value is compared as that of the server.
+            return "settings of the old server, now set with ALTER ROLE ALL", key.aspect.removeprefix("setting ")
         if found := self.of_roles(key):
             return found
         if old and new and self.restored.get(key) == old and new in as_logged(old):
@@ -226,6 +239,8 @@ def report(comparison: Comparison, accepted_file: pathlib.Path, locked: bool) ->
 def main(command: str, *arguments: str) -> None:
     if command == "repairs":
         print(*repairs(read(arguments[0]), read(arguments[1]), arguments[2]), sep="\n")
+    elif command == "settings":
+        print(*settings(read(arguments[0]), read(arguments[1])), sep="\n")
     elif not report(Comparison(*map(read, arguments[:4])), pathlib.Path(arguments[4]), arguments[5] == "locked"):
         sys.exit(1)
 

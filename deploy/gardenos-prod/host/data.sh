@@ -25,10 +25,24 @@ queries() {
 old_facts() { old_options="$old_options $text_options" old psql -XAtq -v ON_ERROR_STOP=1 -v "leave_out=${LEAVE_OUT:-}" -d "$1" -f -; }
 new_facts() { quiet="$quiet $text_options" target_script "$1" "$2" -v leave_out=; }
 
+# old_settings NAME: runs that query after settings.sql. text_options would hide the server's values, and so might the
+# settings of an application's database.
+old_settings() { queries settings "$1" | old_options="$old_options -c client_encoding=UTF8" old psql -XAtq -v ON_ERROR_STOP=1 -d template1 -f -; }
+
+# old_globals, new_globals CONTAINER: the facts that all databases share.
+old_globals() {
+    queries globals | old_facts postgres
+    old_settings moved-settings
+}
+new_globals() {
+    queries globals | new_facts "$1" postgres
+    queries settings moved-settings | target_script "$1" postgres
+}
+
 # all_new_facts CONTAINER DIRECTORY [contents]: the definitions, and optionally the rows, of the restored databases.
 all_new_facts() {
     local database
-    queries globals | new_facts "$1" postgres
+    new_globals "$1"
     while IFS= read -r database <&5; do
         queries extensions definitions "${@:3}" | new_facts "$1" "$database"
     done 5<"$2/databases"
@@ -37,7 +51,7 @@ all_new_facts() {
 # all_old_facts [contents]
 all_old_facts() {
     local database
-    queries globals | old_facts postgres
+    old_globals
     while IFS= read -r database <&5; do
         queries extensions definitions "$@" | old_facts "$database"
     done 5< <(old_databases)
@@ -65,7 +79,7 @@ dump_old() {
     rm -rf "$new"
     mkdir -p "$new"
     old pg_dumpall --roles-only </dev/null >"$new/roles.sql"
-    queries globals | old_facts postgres >"$new/facts"
+    old_globals >"$new/facts"
     old_databases >"$new/databases"
     while IFS= read -r database <&3; do
         n=$((n + 1))
@@ -201,8 +215,10 @@ start_jobs() {
 restore_all() {
     local container=$1 dir=$2 n=0 database
     (cd "$dir" && sha256sum --quiet -c SHA256SUMS) || die "the dump in $dir is damaged"
-    queries globals | new_facts "$container" postgres >"$dir/facts.empty"
+    new_globals "$container" >"$dir/facts.empty"
     restore_roles "$container" "$dir"
+    # Before the databases, because their materialized views are computed again.
+    python3 "$stack/host/compare.py" settings "$dir"/facts{,.empty} | target_script "$container" postgres
     while IFS= read -r database <&4; do
         n=$((n + 1))
         restore_database "$container" "$database" "$dir/$n"

@@ -6,7 +6,7 @@
 behaviour_checks() {
     local check
     chmod 711 "$work"
-    for check in unlogged_rows_survive upgrade_keeps_unlogged; do
+    for check in unlogged_rows_survive upgrade_keeps_unlogged results_stay_the_same; do
         # `|| die` would disable `set -e` inside the function.
         between_servers "$check" &
         wait $! || die "$check has failed"
@@ -83,4 +83,53 @@ upgrade_keeps_unlogged() {
     in_old postgres 'create unlogged table cache as select 1 as n'
     keep_unlogged=yes move
     [ "$(in_new postgres "select relpersistence, n from pg_class, cache where relname = 'cache'")" = 'u|1' ] || die "a major upgrade changes an unlogged table"
+    [ -z "$(in_new postgres 'select setconfig from pg_db_role_setting where (setdatabase, setrole) = (0, 0)')" ] || die "settings are added, although both servers have the same"
+}
+
+results_stay_the_same() {
+    local query name wrong=''
+    cat >>"$work/old/data/postgresql.conf" <<'END'
+timezone = 'Asia/Tokyo'
+TimeZone = 'America/New_York'
+datestyle = 'sql, dmy'
+default_text_search_config = 'pg_catalog.german'
+app.greeting = 'it''s \\ grün'
+cron.timezone = 'Europe/Berlin'
+mailer.key = 'of-the-old-server'
+default_transaction_isolation = serializable
+array_nulls = off
+END
+    as_postgres old pg_ctl -D "$work/old/data" -w -s -l "$work/old/log" restart \
+        -o "-c listen_addresses= -c unix_socket_directories=$work/old -c fsync=off -c intervalstyle=iso_8601" 9>&-
+    in_old postgres 'create database shop'
+    in_old postgres 'create database asia'
+    in_old postgres "alter role all set bytea_output = escape; alter role all set app.settings.jwt_secret = 'of-the-old-server';
+        alter database asia set timezone = 'Asia/Tokyo';
+        alter role postgres in database template1 set default_text_search_config = 'pg_catalog.french'"
+    in_old shop "create table orders as select timestamptz '2026-03-02 01:00+00' as at, date '2026-03-02' as day, interval '-1 day 2 hours' as delay;
+        create materialized view days as select at::date from orders"
+    move
+    for query in "select timestamptz '2026-01-01 03:00+00'::date" "select extract(month from date '02/03/2026')" "select to_tsvector('Häuser')" \
+        "select interval '1 day'" "select 'a'::bytea" "select current_setting('app.greeting', true)" 'table orders' 'table days'; do
+        [ "$(in_new shop "$query")" = "$(in_old shop "$query")" ] || wrong+=$'\n'"$query: $(in_old shop "$query") became $(in_new shop "$query")"
+    done
+    [ -z "$wrong" ] || die "the move changes results:$wrong"
+    [ "$(in_new asia 'show timezone')" = Asia/Tokyo ] || die "the server's time zone replaces that of a database"
+    [ -z "$(in_new shop "select current_setting('app.settings.jwt_secret', true)")" ] || die "the old JWT secret is moved"
+    grep -qx ' *TimeZone' "$work/compare.log" || die "the comparison does not name the time zone"
+    database_changes >"$work/changes.log"
+    for name in cron.timezone mailer.key 'default_transaction_isolation = serializable' 'array_nulls = off'; do
+        grep -q "not moved: .*$name" "$work/changes.log" || die "the list of changes does not name $name"
+    done
+    ! grep -E 'of-the-old-server|TimeZone' "$work/changes.log" || die "the list of changes has a secret, or a setting that is moved"
+    in_new postgres 'alter role all reset timezone'
+    ! compare_all new "$var/final" locked >/dev/null 2>"$work/compare.log" || die "another time zone passes the comparison"
+    grep -qx '    server: setting TimeZone' "$work/compare.log" || die "the comparison does not name another time zone"
+    unchanged || die "the old server is reported as changed"
+    ln -s final "$var/backup"
+    same_definitions || die "the step backup would be repeated"
+    in_old postgres "alter system set timezone = 'Europe/Paris'"
+    as_postgres old pg_ctl -D "$work/old/data" -w -s -l "$work/old/log" restart 9>&-
+    ! unchanged 2>/dev/null || die "a copy with the earlier time zone would be used"
+    echo "    the time zone and other settings of the old server give the same results after the move"
 }
