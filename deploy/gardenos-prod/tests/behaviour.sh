@@ -15,8 +15,9 @@ behaviour_checks() {
 
 # between_servers FUNCTION: runs it with the host's functions, an empty old server and a bootstrapped new one. Needs a subshell.
 between_servers() {
-    local copy=new files=$stack outer=$work
-    local work=$outer/$1
+    local copy=new files=$stack
+    # Not local, because the trap needs it after a failure.
+    work=$work/$1
     install -d -m 711 "$work"
     trap 'end_servers' EXIT
     server old
