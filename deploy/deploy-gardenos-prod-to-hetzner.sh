@@ -102,6 +102,12 @@ backup_dir=${backup_dir:-$PWD/gardenos-backups}
 copies=$backup_dir/$PUBLIC_HOST
 case $YES,$MODE in no,deploy | no,rehearse | no,dry-run) [ ! -t 0 ] || ASK=yes ;; esac
 
+for file in "$settings" "$secrets"; do
+    [ -f "$file" ] || continue
+    hide_from_git "$file"
+    chmod go= "$file" || echo "warning: other users may be able to read $file, which has secrets" >&2
+done
+
 lost_settings() { tar -xOf "$secrets" .env.production; }
 
 if [ "$MODE" = recover ]; then
@@ -121,10 +127,13 @@ server() { on_host "bash $received/deploy/gardenos-prod/host/deploy $1" </dev/nu
 # send NAME: stores standard input beside the files.
 send() { on_host "umask 077 && cat >$received/$1"; }
 
-# send_files PATH...: omits the secrets and local changes of a stack that runs in this directory tree. The variable and
-# the format keep macOS from adding extended attributes.
+# send_files PATH...: omits the secrets and local changes of a stack that runs in this directory tree. Settings
+# can have any name, so only known files are sent from beside the template. The variable and the format keep macOS from
+# adding extended attributes.
 send_files() {
     (cd "$project" && find "$@" \( -name .env -o -name .env.production -o -name '.env.production.*' ! -name '*.example' -o -name auth.env \
+        -o -path 'deploy/gardenos-prod/*' ! -path 'deploy/gardenos-prod/*/*' ! -type d \
+        ! -name docker-compose.yml ! -name .env.production.example ! -name README.md ! -name accepted-differences \
         -o -name docker-compose.override.yml -o -name gardenos-backups -o -name .DS_Store -o -name __pycache__ -o -name '.git*' \
         -o -path '*-prod/certs' -o -path '*-prod/runtime' -o -path '*-prod/test*' \) -prune -o ! -type d -print >"$work/files" &&
         COPYFILE_DISABLE=1 tar --format ustar -czf "$work/files.tgz" -T "$work/files")

@@ -220,28 +220,12 @@ warnings() {
     ! hides_rows || echo "warning: tables with row-level security, which appear empty through DATABASE_URL unless a policy applies to $(value DEVELOPER_ROLE): $(value HIDDEN_TABLES); --full-access shows all rows"
 }
 
-# hide_from_git: covers the file, and the copies that earlier versions of this script have put beside it.
-hide_from_git() (
-    cd "$(dirname "$env_file")"
-    git rev-parse --is-inside-work-tree >/dev/null 2>&1 || return 0
-    name=$(basename "$env_file")
-    for file in "$name" "$name".backup-*; do
-        [ "$file" = "$name" ] || [ -e "$file" ] || continue
-        if git ls-files --error-unmatch -- "$file" >/dev/null 2>&1; then
-            echo "warning: git tracks $file, which has secrets: run git rm --cached $file" >&2
-        elif ! git check-ignore -q -- "$file"; then
-            excluded=$(git rev-parse --git-path info/exclude)
-            mkdir -p "$(dirname "$excluded")"
-            printf '\n%s\n' "$file" >>"$excluded"
-            echo "    git now ignores $file, through $excluded"
-        fi
-    done
-)
-
 write() {
     kept=''
     say "$env_file"
-    hide_from_git
+    hide_from_git "$env_file"
+    # Earlier versions of this script have put copies beside it.
+    for file in "$env_file".backup-*; do [ ! -e "$file" ] || hide_from_git "$file"; done
     filled >"$work/filled"
     server_side_keys >>"$work/filled"
     [ ! -e "$env_file" ] || kept=$(unserved || true)

@@ -24,6 +24,25 @@ sha256() { if command -v sha256sum >/dev/null; then sha256sum "$@"; else shasum 
 our_ssh() { ssh ${ssh_config:+-F} ${ssh_config:+"$ssh_config"} -o BatchMode=yes -o ConnectTimeout=30 -o ServerAliveInterval=15 "$@"; }
 on_host() { our_ssh -- "$host" "$@"; }
 
+# hide_from_git FILE: for a file with secrets, which need not exist yet.
+hide_from_git() (
+    name=$(basename -- "$1")
+    CDPATH='' cd -- "$(dirname -- "$1")"
+    prefix=$(git rev-parse --show-prefix 2>/dev/null) || return 0
+    if git --literal-pathspecs ls-files --error-unmatch -- "$name" >/dev/null 2>&1; then
+        echo "warning: git tracks $name, which has secrets: run git rm --cached $name" >&2
+    elif ! git check-ignore -q "./$name"; then
+        excluded=$(git rev-parse --git-path info/exclude)
+        mkdir -p "$(dirname "$excluded")"
+        printf '\n/%s\n' "$prefix$name" | sed 's/[[*?\\ ]/\\&/g' >>"$excluded"
+        if git check-ignore -q "./$name"; then
+            echo "    git now ignores $name, through $excluded"
+        else
+            echo "warning: git would add $name, which has secrets: remove the rule with ! that matches it from .gitignore" >&2
+        fi
+    fi
+)
+
 # The last host, and the options of each host.
 memory=${XDG_CONFIG_HOME:-$HOME/.config}/gardenos
 

@@ -21,7 +21,9 @@ install_files() {
     sum=$(received_archive | sha256sum | cut -d ' ' -f 1)
     if [ "$sum" = "$(cat "$var/tree" 2>/dev/null)" ]; then say "done before" && return; fi
     rm -f "$var/tree"
-    install -d -m 755 "$base" "$base/deploy"
+    # Any file below may have secrets, whatever its mode. Docker resolves the containers' mounts as root.
+    install -d -m 700 "$base"
+    install -d -m 755 "$base/deploy"
     # Files that the new version lacks must not be built. Cargo and BuildKit recognize a change by a file's time.
     (cd "$base" && rm -rf "${sources[@]}" deploy/docker deploy/gardenos-prod/{host,postgres,scripts/drill.sh,systemd/gardenos-{backup@,restore-drill}*})
     received_archive | tar -C "$base" --touch -xf -

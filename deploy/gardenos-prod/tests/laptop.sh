@@ -7,7 +7,7 @@ make_laptop() {
     local bin=$work/laptop name
     install_missing dash=dash libarchive-tools=bsdtar original-awk=original-awk toybox=toybox busybox=busybox perl=shasum git=git openssh-client=ssh
     mkdir -p "$bin"
-    for name in basename cat cksum cmp cp cut date dirname du find grep head install mkdir mktemp mv paste rm sed seq sleep tail; do
+    for name in basename cat chmod cksum cmp cp cut date dirname du find grep head install mkdir mktemp mv paste rm sed seq sleep tail; do
         ln -sf "$(command -v toybox)" "$bin/$name"
     done
     for name in sh=dash tar=bsdtar awk=original-awk tr=busybox shasum ssh curl git "psql=$(installed_postgres)/psql"; do
