@@ -2,7 +2,7 @@
 # Installs the files that the operator's machine has sent.
 # shellcheck disable=SC2153,SC2154 # from the other files that `deploy` sources
 
-sources=(Cargo.toml Cargo.lock proto agent chaos-tests deploy/prebuilt deploy/systemd)
+sources=(Cargo.toml Cargo.lock proto agent chaos-tests deploy/prebuilt deploy/systemd deploy/haproxy)
 
 # received_archive: prints the files reproducibly, and readable for the containers whatever the operator's umask is.
 received_archive() {

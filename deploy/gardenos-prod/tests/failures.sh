@@ -12,6 +12,7 @@ failure_checks() {
     counts_available_memory
     rollback_outlasts_an_election
     replaces_sources
+    installs_what_is_built
     names_wrong_architecture
     ignores_unfinished_uploads
     copies_service_settings
@@ -60,6 +61,14 @@ replaces_sources() {
     reports 'sources: new.rs.' on_mock_host 'BUILD=yes MODE=deploy; mkdir -p "$received" "$base/proto"; cd "$received"
         mkdir -p "${sources[@]}" deploy/{gardenos-prod,monitoring,Dockerfile,docker}; touch "$base/proto/deleted.rs" proto/new.rs
         install_files; echo "sources: $(find "$base/proto" -type f -mtime 0 -printf %f)."'
+}
+
+installs_what_is_built() {
+    local path installed
+    installed=$(on_mock_host 'echo " ${sources[*]} deploy/docker deploy/monitoring deploy/gardenos-prod "')
+    while read -r path; do
+        [[ $installed == *" $path "* ]] || die "the Dockerfile copies $path, which is not installed on the host"
+    done < <(grep -oP '^COPY \K(deploy/)?[\w.-]+' "$project/deploy/Dockerfile" | grep -v '^--')
 }
 
 certifies_ssh_host() {
