@@ -110,12 +110,16 @@ done
 
 lost_settings() { tar -xOf "$secrets" .env.production; }
 
+# read_lost ACTION [KEY]: see gardenos-prod/scripts/settings.awk.
+read_lost() { lost_settings | LC_ALL=C awk -v action="$1" -v wanted="${2:-}" -f "$project/deploy/gardenos-prod/scripts/settings.awk"; }
+
 if [ "$MODE" = recover ]; then
     secrets=${secrets:-$backup_dir/${known_host#*@}/secrets.tar} WITHOUT_OLD=yes
     [ -z "$settings" ] || die "--recover uses the lost server's settings, not --settings"
     lost_settings >/dev/null 2>&1 || die "cannot read the lost server's secrets from $secrets; name the file with --secrets"
-    lost_settings | tr -d "\"'" | grep -x BACKUP_TYPE=s3 >/dev/null || die "according to $secrets, the backups were only on the lost server (BACKUP_TYPE): there is nothing to recover from. If you have a newer file, name it with --secrets"
-    lost_settings | grep -E '^COMPOSE_PROFILES=.*(supabase|auth|rest|realtime|storage|meta|studio|gateway|tls)' >/dev/null || WITHOUT_SUPABASE=yes
+    read_lost check >&2 || die "nothing was done: unpack $secrets, correct .env.production, and name the new archive with --secrets"
+    [ "$(read_lost get BACKUP_TYPE)" = s3 ] || die "according to $secrets, the backups were only on the lost server (BACKUP_TYPE): there is nothing to recover from. If you have a newer file, name it with --secrets"
+    read_lost get COMPOSE_PROFILES | grep -E 'supabase|auth|rest|realtime|storage|meta|studio|gateway|tls' >/dev/null || WITHOUT_SUPABASE=yes
     say "recovering with $secrets"
 fi
 

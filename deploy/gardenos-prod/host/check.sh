@@ -49,7 +49,7 @@ check_memory() {
     if [ -z "$wanted" ]; then
         [ "$spare" -ge "$nodes_min_mb" ] ||
             finding "$(memory_mb MemAvailable) MB of memory are available, $((nodes_min_mb - spare)) MB too little: stop other programs, or take the risk with NODES_MEMORY_MB=$nodes_min_mb in $(settings_place)"
-    elif [[ ! $wanted =~ ^[1-9][0-9]*$ ]] || [ "$wanted" -lt "$nodes_min_mb" ]; then
+    elif [ "$wanted" -lt "$nodes_min_mb" ]; then
         finding "NODES_MEMORY_MB is '$wanted': expected a number, at least $nodes_min_mb"
     elif [ "$wanted" -gt "$spare" ]; then
         warn "NODES_MEMORY_MB is $((wanted - spare)) MB more than this server can spare, so the kernel may kill a service under load"
@@ -133,7 +133,20 @@ show_choices() {
     ! moving || say "--rehearse lists the objects that the migration changes or omits"
 }
 
+# check_settings: comes first, because the other checks use the values. Bad settings must not prevent a rollback, or
+# a copy of the secrets.
+check_settings() {
+    local file=$received/settings name quiet=()
+    case $MODE in rollback | save-secrets) return ;; esac
+    name=$(settings_place)
+    # The installed override file may use further keys. The step `settings` warns of the rest.
+    [ ! -e "$settings" ] || file=$settings quiet=(--quiet)
+    [ "$MODE" != recover ] || [ -e "$settings" ] || name='.env.production in the archive of the secrets' quiet=(--quiet)
+    [ ! -e "$file" ] || GARDENOS_ENV=$file GARDENOS_ENV_NAME=$name bash "$here/../scripts/check-settings" "${quiet[@]}" || exit 1
+}
+
 check() {
+    check_settings
     detect
     check_system
     check_mode

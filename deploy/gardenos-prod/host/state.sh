@@ -37,10 +37,10 @@ key() {
         backup | recover | cutover) echo once ;;
         # The copy of a rehearsal was made without locks, and has been written to.
         restore) if [ "$MODE" = rehearse ]; then echo rehearsal; else echo once; fi ;;
-        repository) grep -sE '^(BACKUP|STORAGE)_(TYPE|S3_)' "$settings" | digest ;;
-        backups) grep -sE '^BACKUP_(TYPE|S3_(ENDPOINT|BUCKET|PATH))=' "$settings" | digest ;;
+        repository) settings_lines | grep -E '^(BACKUP|STORAGE)_(TYPE|S3_)' | digest ;;
+        backups) settings_lines | grep -E '^BACKUP_(TYPE|S3_(ENDPOINT|BUCKET|PATH))=' | digest ;;
         docker) echo installed-with-python ;;
-        images) (grep -sE '^(\w+_IMAGE|BUILD_ARGUMENTS|COMPOSE_PROFILES)=' "$settings"; cat "$var/tree" "$var/images"; echo "$WITHOUT_SUPABASE") 2>/dev/null | digest ;;
+        images) (settings_lines | grep -E '^(\w+_IMAGE|BUILD_ARGUMENTS|COMPOSE_PROFILES)='; cat "$var/tree" "$var/images"; echo "$WITHOUT_SUPABASE") 2>/dev/null | digest ;;
         settings) (operators_settings; cat "$var/tree" "$var/settings"; echo "$WITHOUT_SUPABASE $SIGN_UPS") 2>/dev/null | digest ;;
         *) (operators_settings; cat "$var/tree" "$var/images" "$stack/docker-compose.override.yml") 2>/dev/null | digest ;;
     esac || true

@@ -4,6 +4,8 @@
 # shellcheck disable=SC2034 # used by the scripts that source this file
 stack=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd -P)
 settings=${GARDENOS_ENV:-$stack/.env.production}
+# The deployment changes `stack` to the installed version, which may be an earlier one.
+settings_reader=$stack/scripts/settings.awk
 # The user and group ID of the stack's own containers, chosen to be unused on hosts. Only this group can read their
 # files.
 gardenos_gid=15432
@@ -28,13 +30,18 @@ need_root() {
     [ "$(id -u)" -eq 0 ] || die "this script must run as root, to assign files to the containers' group"
 }
 
-# setting KEY: prints the value, or nothing if unset. Values are never evaluated. Enclosing quotation marks are removed,
-# as in Compose.
-setting() {
-    local value
-    value=$(grep -sm 1 "^$1=" "$settings") || return 0
-    without_quotes "${value#*=}"
-}
+# settings_file ACTION [KEY]: see settings.awk. A missing file has no settings.
+settings_file() { [ ! -e "$settings" ] || LC_ALL=C awk -v action="$1" -v wanted="${2:-}" -f "$settings_reader" <"$settings"; }
+
+# setting KEY: prints the value as Compose reads it, or nothing if unset.
+setting() { settings_file get "$1"; }
+
+# settings_lines: prints KEY=VALUE for each setting, however its line is written.
+settings_lines() { settings_file lines; }
+
+# need_readable_settings: for the start of a procedure, which must not stop halfway. GARDENOS_ENV_NAME describes a
+# temporary copy to the operator.
+need_readable_settings() { settings_file check >&2 || die "nothing was changed: correct ${GARDENOS_ENV_NAME:-$settings}"; }
 
 # setting_or KEY DEFAULT
 setting_or() { setting "$1" | grep . || echo "$2"; }
@@ -42,19 +49,17 @@ setting_or() { setting "$1" | grep . || echo "$2"; }
 # plain VALUE: whether Compose and these scripts read the value from the settings exactly as it is written.
 plain() { [[ ! $1 =~ [\"\'\`\\\$] && ! $1 =~ ^[[:space:]] && ! $1 =~ [[:space:]]($|#) && $1 != *$'\n'* ]]; }
 
-without_quotes() {
-    if [[ $1 =~ ^\"(.*)\"$ || $1 =~ ^\'(.*)\'$ ]]; then printf '%s' "${BASH_REMATCH[1]}"; else printf '%s' "$1"; fi
-}
-
 # read_settings: caches the file, for scripts that read many settings and change none.
 declare -A value_of=()
 read_settings() {
-    local line
-    while IFS= read -r line || [ -n "$line" ]; do
-        [[ ! $line =~ ^[A-Za-z_][A-Za-z_0-9]*= ]] || [ -n "${value_of[${line%%=*}]+there}" ] || value_of[${line%%=*}]=${line#*=}
-    done <"$settings"
+    local lines line
+    lines=$(settings_file values)
+    while IFS= read -r line; do
+        line=${line#* }
+        [ -z "$line" ] || value_of[${line%%=*}]=${line#*=}
+    done <<<"$lines"
     # shellcheck disable=SC2317 # replaces the function above
-    setting() { without_quotes "${value_of[$1]:-}"; }
+    setting() { printf '%s' "${value_of[$1]:-}"; }
 }
 
 # profile NAME...: whether COMPOSE_PROFILES has one of these.
@@ -134,18 +139,10 @@ public_certificate() {
 # set_setting KEY VALUE: changes the line, or adds it. The value stays off command lines, which everybody
 # on the host can read.
 set_setting() {
-    local key=$1 value=$2 new
+    local new
+    [ -e "$settings" ] || die "$settings is missing; run scripts/make-secrets first"
     new=$(mktemp "$settings.XXXXXX")
-    chmod 600 "$new"
-    local line found=no
-    while IFS= read -r line || [ -n "$line" ]; do
-        if [ "${line%%=*}" = "$key" ] && [ "$found" = no ]; then
-            line="$key=$value"
-            found=yes
-        fi
-        printf '%s\n' "$line"
-    done <"$settings" >"$new"
-    [ "$found" = yes ] || printf '%s=%s\n' "$key" "$value" >>"$new"
+    NEW_VALUE=$2 settings_file set "$1" >"$new" || { rm "$new" && die "cannot change $1 in $settings"; }
     mv "$new" "$settings"
 }
 
@@ -304,7 +301,7 @@ storage_tenant() { echo "$(setting_or STORAGE_BUCKET gardenos)/$(setting_or STOR
 cron_database() { setting_or CRON_DATABASE "$(setting_or POSTGRES_DB postgres)"; }
 
 # recovery_digest: prints a digest of the settings whose saved copy must be current for a recovery.
-recovery_digest() { grep -E '^(BACKUP_(TYPE|S3_|CIPHER)|STORAGE_S3_|PG_MAJOR|JWT_SECRET|POSTGRES_PASSWORD)' "$settings" | sha256sum; }
+recovery_digest() { settings_lines | grep -E '^(BACKUP_(TYPE|S3_|CIPHER)|STORAGE_S3_|PG_MAJOR|JWT_SECRET|POSTGRES_PASSWORD)' | sha256sum; }
 
 # Any other search_path would let the owner of a schema replace operators and functions, and run code as the superuser.
 safe_path='-c search_path=pg_catalog,pg_temp'

@@ -25,8 +25,8 @@ UNITS = {"": "", "k": "Ki", "m": "Mi", "g": "Gi"}
 
 
 def read_variables(path: Path) -> dict[str, str]:
-    """The lines KEY=value. As in scripts/lib.sh, the first one counts, without enclosing quotation marks."""
-    lines = reversed(path.read_text().splitlines())
+    """The lines KEY=value, as settings_lines and scripts/configure write them, without enclosing quotation marks."""
+    lines = path.read_text().splitlines()
     return {found[1]: found[3] for line in lines if (found := re.fullmatch(r"(\w+)=([\"']?)(.*)\2", line))}
 
 
