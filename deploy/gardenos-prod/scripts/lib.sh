@@ -90,6 +90,13 @@ part_address() {
     esac
 }
 
+# inherits_open_sign_up: whether Auth was configured by version 0.5.0, in which an empty DISABLE_SIGNUP meant false even
+# without a mail server.
+inherits_open_sign_up() {
+    [ -z "$(setting DISABLE_SIGNUP)$(setting SMTP_HOST)" ] && [ ! -e "$stack/runtime/applied" ] &&
+        grep -qs ' setenv GARDENOS_AUTH ' "$stack/runtime/gateway/10-parts.cfg"
+}
+
 # parts: prints the enabled components.
 parts() {
     local part

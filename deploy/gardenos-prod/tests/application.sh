@@ -6,6 +6,7 @@
 application_sql="set client_min_messages = warning;
     create table if not exists public.notes(id bigserial primary key, author uuid default auth.uid(), text text not null, at timestamptz default now());
     alter table public.notes enable row level security;
+    grant all on public.notes, public.notes_id_seq to anon, authenticated;
     drop policy if exists own on public.notes;
     create policy own on public.notes using (author = auth.uid()) with check (author = auth.uid());
     do \$\$ begin alter publication supabase_realtime add table public.notes; exception when duplicate_object or object_not_in_prerequisite_state then null; end \$\$"

@@ -121,7 +121,7 @@ copy_stack() {
     cp "$stack/.env.production.example" "$stack/.env.production"
     # Small nodes; and one volume on a disk of its own that can be filled.
     sed -i 's/^NODES_MEMORY_MB=.*/NODES_MEMORY_MB=3000/; s/^COMPOSE_PROFILES=.*/COMPOSE_PROFILES=etcd3/
-        s/^COMPOSE_PROJECT_NAME=.*/COMPOSE_PROJECT_NAME=gardenos-test/' "$stack/.env.production"
+        s/^COMPOSE_PROJECT_NAME=.*/COMPOSE_PROJECT_NAME=gardenos-test/; s/^DISABLE_SIGNUP=.*/DISABLE_SIGNUP=false/' "$stack/.env.production"
 }
 
 # override: prints the test's Compose override. Node 1 gets a small disk. If the engine cannot raise resource limits (no
