@@ -46,7 +46,6 @@ use proto::core::seen::{HeartbeatSeen, HeldRecord, Session};
 use proto::dcs::txn::TxnOutcome;
 use proto::dcs::{Keyspace, Snapshot, Txn};
 use proto::ids::{Epoch, LeaseId, MemberName};
-use proto::lease::reading::Reading;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -212,11 +211,6 @@ impl Etcd {
     /// The keys as they were last watched, however long ago.
     pub fn last_watched(&self) -> Snapshot {
         self.inner.view.lock().keys.snapshot().clone()
-    }
-
-    /// What this leader saw in etcd at its last lease check; `None` if that check failed or none has run.
-    pub fn reading(&self) -> Option<Reading> {
-        self.inner.view.own_reading()
     }
 
     /// Receives the leader's heartbeats and responds as `me`, until the connection closes or times out. Cancel-safe.

@@ -303,9 +303,6 @@ impl Peers {
 /// The header with which `GET /patroni` asks for [`Position::Fresh`].
 pub const FRESH_POSITION: &str = "garden-fresh-position";
 
-/// The header of `GET /patroni` with the leader's last read of etcd. Only older versions use it.
-pub const READING: &str = "garden-etcd";
-
 /// The response header of `POST /failsafe` that confirms that the responder is the member named in
 /// the request's field `to`.
 pub const ADDRESSEE: &str = "garden-addressee";

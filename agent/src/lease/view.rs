@@ -30,8 +30,6 @@ pub(crate) struct View {
     /// The prefix of the cluster's keys.
     cluster: String,
     watch: Mutex<Watch>,
-    /// What this member saw in etcd at its last check of its own leader lease.
-    own: Mutex<Option<Reading>>,
     /// Notified when the watch's next check becomes due earlier.
     pub(crate) sooner: Notify,
 }
@@ -43,7 +41,6 @@ impl View {
             outbox,
             cluster: cluster.to_owned(),
             watch: Mutex::default(),
-            own: Mutex::default(),
             sooner: Notify::new(),
         }
     }
@@ -69,13 +66,7 @@ impl View {
     /// Records what this leader read from etcd when it checked its lease; `None` if the check
     /// failed.
     pub(crate) fn checked(&self, reading: Option<Reading>) {
-        *self.own.lock().unwrap_or_else(PoisonError::into_inner) = reading;
         self.evidence(|watch, now| watch.heard(reading, now));
-    }
-
-    /// What this leader saw in etcd at its last lease check ([`super::Etcd::reading`]).
-    pub(crate) fn own_reading(&self) -> Option<Reading> {
-        *self.own.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records that the leader saw the same etcd keys as this member at `at` ([`Watch::agreed`]).

@@ -101,7 +101,7 @@ fn admit(
     match Procedure::read(snapshot)? {
         None if request.only_inspects() || request.is_permitted_survey(snapshot) => Ok(None),
         None if matches!(request.step, Step::Survey(_)) => {
-            Err("etcd does not permit this rehearsal: another command has taken over, or gardenctl is older than 0.4.0".into())
+            Err("etcd does not permit this rehearsal: another command has taken over".into())
         }
         None => Err("etcd shows no upgrade or restore in progress".into()),
         Some(procedure) if procedure.run != request.run => Err(format!(

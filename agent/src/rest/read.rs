@@ -6,7 +6,7 @@ use super::answer::Answer;
 use super::extract::{Now, Parameters, Reader};
 use super::shared::Shared;
 use crate::clock;
-use crate::lease::peers::{FRESH_POSITION, READING};
+use crate::lease::peers::FRESH_POSITION;
 use axum::extract::State;
 use axum::http::{HeaderMap, Method};
 use garden_report::metrics as metrics_of;
@@ -82,12 +82,7 @@ pub(super) async fn status(State(shared): State<Arc<Shared>>, headers: HeaderMap
     let published = shared.published();
     let status = published.peer_status(came, clock::now());
     let answer = Answer::json(200, to_text(&status_document(&published)));
-    let answer =
-        peer::headers(&status).fold(answer, |answer, (name, value)| answer.with(name, value));
-    match status.lease_left.and_then(|_| shared.state.etcd.reading()) {
-        Some(reading) => answer.with(READING, reading),
-        None => answer,
-    }
+    peer::headers(&status).fold(answer, |answer, (name, value)| answer.with(name, value))
 }
 
 /// `GET /liveness`.

@@ -28,11 +28,6 @@ pub trait Store: Send + Sync {
         Log::default()
     }
 
-    /// What this leader last saw in etcd. Other members use it to confirm that their watches are up to date.
-    fn reading(&self) -> Option<String> {
-        None
-    }
-
     /// The members that refused this member's last heartbeat connection, each with its response.
     fn refusing_members(&self) -> BTreeMap<MemberName, String> {
         BTreeMap::new()
@@ -60,10 +55,6 @@ impl Store for Etcd {
 
     fn events(&self) -> Log {
         Log::read(&self.last_watched())
-    }
-
-    fn reading(&self) -> Option<String> {
-        Self::reading(self).map(|reading| reading.to_header(crate::clock::now()))
     }
 
     fn refusing_members(&self) -> BTreeMap<MemberName, String> {

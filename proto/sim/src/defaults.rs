@@ -20,7 +20,7 @@ pub fn expected(doc: &Map<String, Value>, strict: bool) -> ClusterConfig {
 impl World {
     /// What the agent does before each decision.
     pub(crate) fn apply_defaults(&mut self, n: usize) {
-        let is_present_version = !self.nodes[n].patroni && !self.nodes[n].first_version;
+        let is_present_version = !self.nodes[n].patroni;
         let fills_in = self.has(Mutation::LocalFillsIn);
         let agent = self.agent(n);
         let changed = defaults::changed(&agent.o, &agent.s);

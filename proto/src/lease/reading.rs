@@ -36,14 +36,6 @@ pub struct Reading {
 }
 
 impl Reading {
-    /// Five numbers for an HTTP header: etcd's cluster id and revision, the newest revision and the number of the
-    /// cluster's keys, and the age at `now` in milliseconds.
-    pub fn to_header(&self, now: MonoTime) -> String {
-        let Milestone { newest, keys } = self.milestone;
-        let (id, age) = (self.cluster_id, now.since(self.sent_at).as_millis() + 1);
-        format!("{id} {} {} {keys} {age}", self.revision.0, newest.0)
-    }
-
     /// Whether this etcd read is no older than the timeout of a direct read.
     pub(super) fn is_fresh(&self, now: MonoTime) -> bool {
         now.since(self.sent_at) <= ATTEMPT_LIMIT
@@ -52,25 +44,5 @@ impl Reading {
     /// Whether this etcd read comes from a later transaction than `other`.
     pub(super) fn is_after(&self, other: &Self) -> bool {
         self.sent_at > other.sent_at + SAME_WITHIN
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_header_for_older_versions_rounds_the_age_up() {
-        let reading = Reading {
-            cluster_id: 7,
-            revision: Revision(90),
-            milestone: Milestone {
-                newest: Revision(80),
-                keys: 9,
-            },
-            sent_at: MonoTime(0),
-        };
-        let now = MonoTime(0) + Duration::from_millis(400);
-        assert_eq!(reading.to_header(now), "7 90 80 9 401");
     }
 }

@@ -195,7 +195,7 @@ fn a_failsafe_grant_extends_the_deadline_by_the_lease_length() {
     };
     assert_eq!(until(3), ("failsafe", 7));
     assert_eq!(until(600), ("failsafe", 7), "ten minutes without etcd");
-    // A member of version 0.1.0 that has joined meanwhile takes over when `/record` has been unchanged for 700 s.
+    // A member that has joined meanwhile takes over when `/record` has been unchanged for 700 s.
     assert_eq!(until(680), ("failsafe", 2));
 }
 

@@ -41,12 +41,12 @@ impl Session {
             record.is_some_and(|record| record.capabilities.is_some())
         };
         let urls = cluster.contacts().into_iter();
-        let (mut ours, others): (Contacts, Contacts) = urls.partition(|(name, _)| is_ours(name));
-        let (mut told, mut statuses) = tokio::join!(
+        let (ours, others): (Contacts, Contacts) = urls.partition(|(name, _)| is_ours(name));
+        let (mut told, statuses) = tokio::join!(
             self.ask_all(&cluster.scope, &ours, Some("garden"), ASK_LIMIT),
             self.ask_all(&cluster.scope, &others, None, ASK_LIMIT)
         );
-        let mut busy = ours.clone();
+        let mut busy = ours;
         busy.retain(|name, _| {
             told.get(name).is_some_and(is_silence)
                 && cluster.view.member(name).is_some_and(loads_its_machine)
@@ -55,13 +55,7 @@ impl Session {
             self.ask_all(&cluster.scope, &busy, Some("garden"), QUESTION_LIMIT)
                 .await,
         );
-        // Version 0.1.0 reports its status only at `/patroni`.
-        ours.retain(|name, _| told.get(name).is_some_and(lacks_status));
-        if !ours.is_empty() {
-            statuses.extend(self.ask_all(&cluster.scope, &ours, None, ASK_LIMIT).await);
-        }
-        let answers = told.iter().filter(|(name, _)| !ours.contains_key(*name));
-        match judged(answers.chain(&statuses)) {
+        match judged(told.iter().chain(&statuses)) {
             Some(answers) => cluster.heard = live::refresh(&mut cluster.view, &answers),
             None if told.is_empty() && statuses.is_empty() => {}
             None => console::note(
@@ -315,15 +309,6 @@ fn status(response: &HttpResponse) -> Option<Map<String, Value>> {
         Some(Value::Object(status)) => Some(status),
         Some(_) | None => document.contains_key("state").then_some(document),
     }
-}
-
-/// Whether an agent has answered `GET /garden` without its status document.
-fn lacks_status(answer: &Result<HttpResponse, HttpError>) -> bool {
-    let tells = |response: &HttpResponse| {
-        let document = response.json();
-        document.is_ok_and(|document| document.get("status").is_some_and(Value::is_object))
-    };
-    answer.as_ref().is_ok_and(|response| !tells(response))
 }
 
 /// Whether the request timed out or the host was unreachable, as when a machine is off or behind a firewall.

@@ -115,21 +115,7 @@ fn unreachable(patient: &Patient<'_>, notes: &mut Notes) {
 
 fn problem(refusal: &Value) -> Option<Problem<'_>> {
     let text = |key: &str| refusal.get(key)?.as_str();
-    let reason = text("reason")?;
-    let cause = text("cause").or_else(|| cause_by_sqlstate(reason));
-    Some((text("user")?, text("for")?, reason, cause))
-}
-
-/// Derives the cause from the SQLSTATE at the end of the message, for older agents that do not report a cause.
-fn cause_by_sqlstate(reason: &str) -> Option<&'static str> {
-    let known = [
-        ("(28P01)", Cause::WrongPassword),
-        ("(28000)", Cause::LoginRejected),
-        ("(53300)", Cause::TooManyConnections),
-        ("(3D000)", Cause::NoDatabase),
-    ];
-    let (_, cause) = known.into_iter().find(|(code, _)| reason.contains(code))?;
-    Some(cause.id())
+    Some((text("user")?, text("for")?, text("reason")?, text("cause")))
 }
 
 fn sentence(scope: &str, (user, purpose, reason, cause): Problem<'_>, pairs: &Pairs<'_>) -> String {
@@ -177,12 +163,15 @@ mod tests {
 
     #[test]
     fn a_refused_login_is_reported_with_the_members_and_advice() {
-        let told = |reason, pairs: &[(&'static str, &'static str)]| {
+        let told = |(reason, cause): (_, Option<Cause>), pairs: &[(&'static str, &'static str)]| {
             let pairs = pairs.iter().copied().collect();
-            let problem = ("rep", "replication", reason, cause_by_sqlstate(reason));
+            let problem = ("rep", "replication", reason, cause.map(Cause::id));
             sentence("demo", problem, &pairs)
         };
-        let password = "password authentication failed (28P01)";
+        let password = (
+            "password authentication failed (28P01)",
+            Some(Cause::WrongPassword),
+        );
         assert_eq!(
             told(password, &[("b", "a")]),
             "b cannot log in to a as rep (for replication): password authentication failed (28P01). Write the password that \
@@ -201,11 +190,16 @@ mod tests {
         assert!(told(password, &[("a", "a")]).starts_with("a cannot log in to its own PostgreSQL"));
         let both = told(password, &[("a", "a"), ("b", "b")]);
         assert!(both.starts_with("a, b cannot log in to their own PostgreSQL"));
-        let rule = told("no pg_hba.conf entry (28000)", &[("b", "a"), ("c", "a")]);
+        let rule = told(
+            ("no pg_hba.conf entry (28000)", Some(Cause::LoginRejected)),
+            &[("b", "a"), ("c", "a")],
+        );
         assert!(
             rule.contains("b, c cannot log in to a as rep") && rule.contains("pg_hba of a"),
             "{rule}"
         );
-        assert!(told("certificate", &[("b", "a")]).ends_with("See the log of PostgreSQL on a"));
+        assert!(
+            told(("certificate", None), &[("b", "a")]).ends_with("See the log of PostgreSQL on a")
+        );
     }
 }

@@ -92,23 +92,19 @@ fn alone(me: &MemberName, api_url: &str) -> ClusterView {
 /// The member's `GET /garden`, with its status document in `status`; empty for a response that is not JSON.
 async fn ask(client: &HttpClient, record: &MemberRecord) -> Result<MemberReport, HttpError> {
     let api_url = record.api_url.as_deref().unwrap_or_default();
-    let mut report = MemberReport::default();
     if record.capabilities.is_some() {
         let url = sibling_url(api_url, "garden")?;
-        match client.poll(&url, ASK_LIMIT).await?.json() {
-            Ok(document @ Value::Object(_)) => report = MemberReport::parse(&document),
-            _ => return Ok(report),
-        }
+        let document = client.poll(&url, ASK_LIMIT).await?.json();
+        return Ok(MemberReport::parse(&document.unwrap_or_default()));
     }
-    // Patroni and version 0.1.0 report their status only at `api_url`. Do not use `poll`: its
-    // connection must stay free for leader elections.
-    if report.status.is_none() {
-        let response = client
-            .request(Method::GET, api_url, None, ASK_LIMIT)
-            .await?;
-        report.status = response.json().unwrap_or_default().as_object().cloned();
-    }
-    Ok(report)
+    // Patroni reports its status only at `api_url`. Do not use `poll`: its connection must stay free for elections.
+    let response = client
+        .request(Method::GET, api_url, None, ASK_LIMIT)
+        .await?;
+    Ok(MemberReport {
+        status: response.json().unwrap_or_default().as_object().cloned(),
+        ..MemberReport::default()
+    })
 }
 
 fn status(report: &MemberReport) -> Answer {

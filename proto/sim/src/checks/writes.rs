@@ -246,7 +246,6 @@ impl World {
             && self.nodes[n].watchdog_failed == 0
             && self.nodes[n].script_fails == 0
             && !self.is_unknown_to_the_leader(n)
-            && !self.waits_a_week(n)
             && !self.may_lack_reverted_wal(n)
             && !self.lacks_commits_without_sync_key(n)
             && !(0..self.nodes.len()).any(ahead)
@@ -269,19 +268,6 @@ impl World {
                 && commit.lsn <= confirmed.lsn.0
                 && !self.node_holds(n, (commit.branch, commit.lsn))
         })
-    }
-
-    /// Whether the member runs version 0.1.0, and a fault came before the leader could end its quiet record
-    /// (`docs/upgrading.md`).
-    pub fn waits_a_week(&self, n: usize) -> bool {
-        let is_quiet = |r: LeaseRecord| r.challenge_ms.is_some() && r.challenger.is_none();
-        let is_interrupted = |downgrade: &Fault| {
-            let soon = |fault: &Fault| fault.at > downgrade.at && fault.at < downgrade.at + 5 * SEC;
-            downgrade.kind == Kind::Patroni && self.faults.iter().any(soon)
-        };
-        self.nodes[n].first_version
-            && self.record().is_some_and(is_quiet)
-            && self.faults.iter().any(is_interrupted)
     }
 
     fn votes_needed(&self) -> usize {

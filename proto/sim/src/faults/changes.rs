@@ -33,7 +33,7 @@ impl World {
             Kind::FailoverTag => self.tag(n, "nofailover", json!(begins)),
             Kind::NoSync => self.tag(n, "nosync", json!(begins)),
             Kind::Renamed if !begins => self.rename(n),
-            Kind::Patroni => self.exchange_software(n, fault.dice % 5 == 4, begins),
+            Kind::Patroni => self.exchange_software(n, begins),
             Kind::Joins if begins && self.nodes.len() < ETCD => {
                 let n = self.nodes.len();
                 self.nodes.push(Node::new(&mut self.rng));
@@ -89,21 +89,18 @@ impl World {
         }
     }
 
-    /// A standby reboots as a member that follows only Patroni's rules or those of 0.1.0, and later as a current agent
+    /// A standby reboots as a member that follows only Patroni's rules, and later as garden-agent
     /// again. An operator adds such a member only to a healthy cluster (`docs/explanation/guarantees.md`).
-    fn exchange_software(&mut self, n: usize, first_version: bool, begins: bool) {
+    fn exchange_software(&mut self, n: usize, begins: bool) {
         let healthy = self.hits.len() == 1 && self.unsettled().is_none();
         let node = &self.nodes[n];
-        if (node.patroni || node.first_version) == begins
-            || (begins && (!healthy || node.pg.writable()))
-        {
+        if node.patroni == begins || (begins && (!healthy || node.pg.writable())) {
             return;
         }
         self.trace.reach("patroni-joins-or-leaves");
         let powered = node.powered;
         self.power(n, true);
-        self.nodes[n].patroni = begins && !first_version;
-        self.nodes[n].first_version = begins && first_version;
+        self.nodes[n].patroni = begins;
         if powered {
             self.power(n, false);
         }

@@ -87,7 +87,7 @@ kinds! {
     Renamed = "a member restarts under a new name",
     Forget = "gardenctl forget",
     Cloned = "a copy of the only member starts at another address",
-    Patroni = "a member follows only Patroni's rules, or those of version 0.1.0",
+    Patroni = "a member follows only Patroni's rules",
     DiskHangs = "the disk hangs",
     DiskFull = "the disk is full",
     PostmasterStopped = "the postmaster is stopped",

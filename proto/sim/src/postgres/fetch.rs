@@ -74,7 +74,7 @@ impl World {
     fn limiter(&mut self, n: usize) -> Option<&mut State> {
         let is_unlimited = self.has(Mutation::RestoreUnlimited);
         let node = &mut self.nodes[n];
-        let limits = !is_unlimited && !node.patroni && !node.first_version;
+        let limits = !is_unlimited && !node.patroni;
         let agent = node
             .agent
             .as_mut()

@@ -127,7 +127,7 @@ impl World {
         if forgets {
             node.disk.cut_off_epoch = None;
         }
-        let remembers = !node.patroni && !node.first_version;
+        let remembers = !node.patroni;
         o.remembered = node.disk.remembered.clone().filter(|_| remembers);
         let s = self.settings_of(n);
         let ttl = s.cluster.timing.ttl();
@@ -271,17 +271,15 @@ impl World {
         self.apply_defaults(n);
         let inc = self.inc(n);
         let (patroni, mutation) = (self.nodes[n].patroni, self.mutation);
-        let first_version = self.nodes[n].first_version;
         let agent = self.agent(n);
         let (o, m, s) = (&agent.o, &agent.m, &agent.s);
         let (decision, memory) = match mutation {
             _ if patroni => super::patroni::decide(o, m, s),
-            _ if first_version => super::patroni::decide_as_first_version(o, m, s),
             Some(mutation) => super::former::decide_with(mutation, (o, m, s)),
             None => proto::core::decide(o, m, s),
         };
         // A deliberate mistake must be found by the harm that it does.
-        let is_shipped = !patroni && !first_version && mutation.is_none();
+        let is_shipped = !patroni && mutation.is_none();
         if is_shipped && let Err(violation) = proto::core::check(o, &memory, s, &decision) {
             let what = format!(
                 "invariant: {}: {violation} [{}]",
@@ -292,11 +290,7 @@ impl World {
         }
         (agent.archive_wait).follow(o, &memory, s, &decision.standing);
         agent.m = memory;
-        let remember = decision
-            .standing
-            .remember
-            .clone()
-            .filter(|_| !patroni && !first_version);
+        let remember = decision.standing.remember.clone().filter(|_| !patroni);
         agent.standing = Some(decision.standing);
         agent.cause = decision.reason.cause();
         agent.keeper.progress = agent.o.now;

@@ -285,10 +285,7 @@ impl World {
 
     /// `POST /failsafe` from `caller` arrives at `n`.
     fn grants(&mut self, n: usize, caller: usize, grant_length: Option<Duration>) -> bool {
-        let (at, patroni) = (
-            self.local(n),
-            self.nodes[n].patroni || self.nodes[n].first_version,
-        );
+        let (at, patroni) = (self.local(n), self.nodes[n].patroni);
         let machine = MemberName::new(format!("n{caller}"));
         let caller = FailsafeCaller {
             at,

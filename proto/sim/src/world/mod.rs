@@ -89,8 +89,6 @@ pub struct Node {
     pub accepts: bool,
     /// What is wrong with its disk or its postmaster, and since when.
     pub sick: Option<(super::faults::Kind, T)>,
-    /// The member follows the rules of version 0.1.0.
-    pub first_version: bool,
 }
 
 impl Node {
@@ -138,7 +136,6 @@ impl Node {
             cut_after_write: 0,
             accepts: false,
             sick: None,
-            first_version: false,
         }
     }
 }

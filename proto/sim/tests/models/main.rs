@@ -38,11 +38,8 @@ fn every_mutation_of_lease_and_guardian_is_found() {
 fn the_quiet_lease_keeps_s1_and_s2() {
     kit::exhaust("challenges, clocks apart", Challenge::drifting());
     kit::exhaust("challenges, restarts", Challenge::faulty());
-    kit::exhaust(
-        "challenges, beside the released version",
-        Challenge::mixed(),
-    );
-    kit::exhaust("challenges, upgrade and back", Challenge::upgraded());
+    kit::exhaust("challenges, beside a plain member", Challenge::mixed());
+    kit::exhaust("challenges, a plain leader", Challenge::upgraded());
     kit::exhaust("challenges, granted time", Challenge::granted());
 }
 

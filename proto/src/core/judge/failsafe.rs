@@ -69,8 +69,8 @@ pub fn terms(o: &Observation, s: &Settings) -> Terms {
 }
 
 /// The latest time until which a primary may continue in failsafe mode, if its lease was last extended at `extended`.
-/// The limit exists because a member of version 0.1.0 may join unnoticed, and takes over once `/record` has been
-/// unchanged for `w_ms`.
+/// The limit exists because a member that has joined unnoticed takes over once `/record` has been unchanged for
+/// `w_ms`.
 pub fn at_most(view: &ClusterView, extended: MonoTime) -> Option<MonoTime> {
     let record = &view.record.as_ref()?.record;
     let wait = Duration::from_millis(record.challenge_ms?);

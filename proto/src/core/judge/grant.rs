@@ -37,7 +37,7 @@ pub fn answer(
         return Err(format!("{leader} is the leader"));
     }
     let by_default = s.cluster.failsafe_mode.is_none();
-    if by_default && !protocol::all_challenge(view) {
+    if by_default && !protocol::all_ours(view) {
         return Err("a member has joined that gives no grants".into());
     }
     // Refuse if `/failsafe` lacks a member, because the leader does not ask that member. It may be

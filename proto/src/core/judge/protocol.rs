@@ -26,11 +26,3 @@ pub fn all_ours(view: &ClusterView) -> bool {
     let mut members = view.members.values();
     members.all(|member| member.record.capabilities.is_some())
 }
-
-/// Whether every member can ask an unresponsive leader to renew `/record` (a challenge), so that the leader need not
-/// rewrite it periodically.
-pub fn all_challenge(view: &ClusterView) -> bool {
-    let challenges =
-        |entry: &crate::dcs::MemberEntry| entry.record.capabilities.is_some_and(|c| c.challenge);
-    view.members.values().all(challenges)
-}

@@ -32,11 +32,10 @@ pub fn lease_goal(cx: &mut Context) -> LeaseGoal {
     };
     let record = view.record.as_ref().map(|entry| &entry.record);
     // Do not begin to renew `/record` only on request while a member is absent. It
-    // may run an old version, which cannot request a renewal and would wait a week before a
-    // takeover.
+    // may run Patroni, which cannot request a renewal.
     let was_quiet = record.is_some_and(|record| record.challenge_ms.is_some());
     let all_known = was_quiet || failsafe::absent(view).next().is_none();
-    let may_be_quiet = protocol::all_challenge(view);
+    let may_be_quiet = protocol::all_ours(view);
     let quiet = may_be_quiet && all_known;
     let (length, wait) = lengths(cx, view, may_be_quiet);
     let (every, heartbeat, vouched) = if quiet {

@@ -55,9 +55,8 @@ pub struct Terms {
 }
 
 /// The takeover wait (a week, in milliseconds) that `/record` announces while the leader renews it
-/// only on request. Only version 0.1.0, which cannot request a renewal, waits so long before a
-/// takeover. The leader renews regularly while it sees a member of that version, so only a member
-/// that joined unnoticed is affected.
+/// only on request. Every member waits so long before it takes over a record that nobody has
+/// challenged. With a shorter time, a standby would replace a healthy, quiet leader.
 const QUIET_WAIT_MS: u64 = 7 * 24 * 3600 * 1000;
 
 impl Terms {

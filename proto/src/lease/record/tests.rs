@@ -299,5 +299,5 @@ fn a_member_that_does_not_vouch_waits_longer_after_a_challenge() {
     let doubted = renewal.base.challenged(&listed).expect("it is quiet");
     assert_eq!(doubted.stands_ms(&listed), 8_600);
     assert_eq!(doubted.stands_ms(&newcomer), 8_600 + 12_500);
-    assert_eq!(doubted.w_ms, 8_600 + 12_500, "what version 0.1.0 reads");
+    assert_eq!(doubted.w_ms, 8_600 + 12_500);
 }

@@ -223,7 +223,7 @@ async fn members_that_cannot_log_in_to_each_other_are_named() {
     healthy(&stage);
     let refused = |name: &str| {
         format!(
-            r#"{{"refused": {{"{name}": [{{"user": "rep", "for": "replication",
+            r#"{{"refused": {{"{name}": [{{"user": "rep", "for": "replication", "cause": "wrong-password",
                 "reason": "password authentication failed for user \"rep\" (28P01)"}}]}}}}"#
         )
     };
@@ -282,16 +282,6 @@ async fn list_asks_each_agent_once() {
     assert_eq!(asked, once);
     assert!(outcome.stdout.contains("| starting "), "{outcome:?}");
     let remark = "gd-b: it does not start. Look at it";
-    assert!(outcome.stderr.contains(remark), "{outcome:?}");
-
-    // Version 0.1.0 has no status in `GET /garden`.
-    let alone = format!("{{{words}}}");
-    stage.agents.answer("gd-b", "GET /garden", 200, &alone);
-    let outcome = stage.gardenctl(&["list"], "");
-    let asked = stage.agents.asked();
-    assert_eq!(asked.len(), 4, "{asked:?}");
-    assert!(asked.contains(&String::from("gd-b GET /patroni")));
-    assert!(outcome.stdout.contains("| streaming "), "{outcome:?}");
     assert!(outcome.stderr.contains(remark), "{outcome:?}");
 }
 

@@ -41,9 +41,9 @@ fn at_node(model: &Challenge, state: &mut State, action: Act) {
     match action {
         Act::Promote(n) => state.node(n).writable = true,
         Act::Stop(n) | Act::Fence(n) => state.node(n).writable = false,
-        Act::Restart(n, released) => {
+        Act::Restart(n, plain) => {
             state.restarts -= 1;
-            restart(model, state, n, released);
+            restart(model, state, n, plain);
         }
         Act::Question(n) => state.node(n).asked = Some((0, 0)),
         // A member that vouches (confirms that it has seen no newer lease record) stores nothing.
@@ -52,7 +52,7 @@ fn at_node(model: &Challenge, state: &mut State, action: Act) {
             *asked = asked.map(|(age, yes)| (age, yes | 1 << peer));
         }
         Act::Agree(n, peer) => {
-            let long = state.node(n).released && !model.is(Mutation::ShortGrant);
+            let long = state.node(n).plain && !model.is(Mutation::ShortGrant);
             let node = state.node(peer);
             if node.hold.is_some() || node.writable {
                 state.node(n).asked = None;
@@ -74,7 +74,7 @@ fn at_node(model: &Challenge, state: &mut State, action: Act) {
             } else {
                 age
             };
-            let time = if node.released {
+            let time = if node.plain {
                 model.reach()
             } else {
                 model.lease
@@ -296,18 +296,18 @@ fn renewed(model: &Challenge, form: Form, age: u8, current: bool) -> Hold {
 }
 
 /// Restarts the agent. Only the guardian's saved lease and the failsafe grant on disk survive.
-fn restart(model: &Challenge, state: &mut State, n: u8, released: bool) {
+fn restart(model: &Challenge, state: &mut State, n: u8, plain: bool) {
     let node = state.node(n);
     if node.way != Way::Idle {
         give_up(model, node);
     }
-    node.released = released;
+    node.plain = plain;
     // The new agent's first read may be older than what the previous agent saw (etcd 20418).
     (node.hold, node.asked, node.ahead) = (None, None, false);
     if !model.is(Mutation::SightOutlivesRestart) {
         node.stood = None;
     }
-    // Only a failsafe grant to a leader of the released version is stored on disk.
+    // Only a failsafe grant to a plain leader is stored on disk.
     if !model.beside() || model.is(Mutation::GrantForgottenAtRestart) {
         node.granted = 0;
     }

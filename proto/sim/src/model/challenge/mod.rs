@@ -1,5 +1,5 @@
 //! Model of the quiet lease, whose record is written only when a member challenges the leader. It has two or three
-//! members, of this version and of the released version, with drifting clocks and late or lost responses. In formulas,
+//! members, with drifting clocks and late or lost responses. In formulas,
 //! L is the lease, W the takeover wait, F the fencing time, S the takeover wait for an unchallenged quiet record, and G
 //! the period in which members may vouch for the leader.
 //!
@@ -10,8 +10,9 @@
 //! ```
 //!
 //! **The record** takes four forms. *Quiet*, with `challenge_ms`: its owner answers challenges, and `w_ms` is S, much
-//! longer than W. *Challenged*: the same with `challenger`, and `w_ms` is W. *Visible*, as the released version writes
-//! it: `w_ms` is W. *Released*: there is no leader.
+//! longer than W. *Challenged*: the same with `challenger`, and `w_ms` is W. *Visible*, renewed
+//! continuously: `w_ms` is W. *Released*: there is no leader. A *plain* member knows no challenges, like Patroni. It
+//! tests what the protocol keeps for such members: visible records, the bound S, and grants that last for `ttl`.
 //!
 //! **Transactions.** Each compares the revision of the record that the sender has seen.
 //!
@@ -30,14 +31,14 @@
 //! 1. A successful check or renewal extends the lease to L from when *that* request was sent. Other outcomes extend
 //!    nothing. After a refusal the leader reads the record, and renews it if it still owns it.
 //! 2. Checks count only after a confirmed renewal of a quiet record, and only for leases that end, including fencing
-//!    time and drift, before the record has been unchanged for S. So a member of the released version, which takes over
+//!    time and drift, before the record has been unchanged for S. So a plain member, which takes over
 //!    any unchanged record, may join at any time, even before the leader has seen it.
 //! 3. While the leader sees a member that does not support challenges, it keeps the record visible and renews it
 //!    continuously.
 //! 4. A member takes over only after it has seen the same revision of the record for `w_ms`. W > L + F + drift.
 //! 5. A leader that cannot reach etcd gets a lease, counted from its request, for failsafe grants of *every* other
-//!    member. After a grant, a member does not take over during the takeover wait, or for `ttl` if the leader runs the
-//!    released version. Only the second kind of grant is stored on disk: a restarted agent has to see the record
+//!    member. After a grant, a member does not take over during the takeover wait, or for `ttl` if the leader is a
+//!    plain member. Only the second kind of grant is stored on disk: a restarted agent has to see the record
 //!    unchanged for the takeover wait anyway.
 //! 6. For G after a check or a renewal, a leader with an unexpired lease gets a new lease, counted from its request, if
 //!    every member in its record confirms that it has seen no later revision. A member that is not in the record waits
@@ -69,13 +70,13 @@ pub struct Challenge {
     /// How long a candidate waits before it takes over, after it has challenged the leader to renew its lease record.
     pub wait: u8,
     /// How long a quiet lease record (renewed only on demand) must be unchanged before a member may take it without
-    /// demanding a renewal. Zero disables such takeovers, for models without the released version.
+    /// demanding a renewal. Zero disables such takeovers, for models without plain members.
     pub still: u8,
     /// How often a clock may run a tick slow or fast, all clocks together.
     pub slips: u8,
-    /// Members that run the released version at first, as bits.
-    pub released: u8,
-    /// How often an agent is restarted, by either version if there are both.
+    /// Members that are plain at first, as bits.
+    pub plain: u8,
+    /// How often an agent is restarted, as either kind if there are both.
     pub restarts: u8,
     /// Whether a leader may request failsafe grants.
     pub grants: bool,
@@ -88,7 +89,7 @@ pub struct Challenge {
 }
 
 impl Challenge {
-    /// All members run the current version, and clocks drift.
+    /// No member is plain, and clocks drift.
     pub fn drifting() -> Self {
         Self {
             nodes: 2,
@@ -96,7 +97,7 @@ impl Challenge {
             wait: 5,
             still: 0,
             slips: 2,
-            released: 0,
+            plain: 0,
             restarts: 0,
             grants: false,
             vouched: 0,
@@ -116,21 +117,21 @@ impl Challenge {
         }
     }
 
-    /// A member of the released version is present or joins, and members are upgraded or downgraded.
+    /// A plain member is present or joins, and members change their kind.
     pub fn mixed() -> Self {
         Self {
             lease: 1,
             wait: 3,
             still: 5,
-            released: 2,
+            plain: 2,
             ..Self::faulty()
         }
     }
 
-    /// The leader runs the released version, and may be upgraded.
+    /// The leader is plain, and may change its kind.
     pub fn upgraded() -> Self {
         Self {
-            released: 1,
+            plain: 1,
             ..Self::mixed()
         }
     }
@@ -144,14 +145,14 @@ impl Challenge {
         }
     }
 
-    /// Failsafe mode with a leader of the released version, which requests longer grants and may be upgraded.
+    /// Failsafe mode with a plain leader, which requests longer grants and may change its kind.
     pub fn granted_beside() -> Self {
         Self {
             nodes: 2,
             lease: 1,
             wait: 3,
             still: 5,
-            released: 1,
+            plain: 1,
             restarts: 1,
             ..Self::granted()
         }
@@ -223,7 +224,7 @@ impl Challenge {
         since.max(self.reach()).max(self.vouched)
     }
 
-    /// Whether some member may run the released version.
+    /// Whether some member may be plain.
     fn beside(&self) -> bool {
         self.still > 0
     }
@@ -287,8 +288,8 @@ pub enum Way {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Node {
-    /// The member runs the released version, which cannot demand or answer a renewal of the lease (a challenge).
-    released: bool,
+    /// The member is plain: it cannot demand or answer a renewal of the lease (a challenge).
+    plain: bool,
     /// Its PostgreSQL may commit.
     writable: bool,
     /// Ticks until the guardian's deadline. Negative during the fencing time.
@@ -354,7 +355,7 @@ pub enum Act {
     Promote(u8),
     Stop(u8),
     Fence(u8),
-    /// The node's agent restarts; `true` means as the released version.
+    /// The node's agent restarts; `true` means as a plain member.
     Restart(u8, bool),
     Question(u8),
     /// The second node agrees to the request of the first node.
@@ -365,7 +366,7 @@ pub enum Act {
 /// The initial state: member `a` leads, and has just renewed its lease.
 fn beginning(model: &Challenge) -> State {
     let node = |n: u8| Node {
-        released: model.released & (1 << n) != 0,
+        plain: model.plain & (1 << n) != 0,
         writable: false,
         left: -F,
         kept: false,
@@ -378,7 +379,7 @@ fn beginning(model: &Challenge) -> State {
         ahead: false,
     };
     let mut nodes = [node(0), node(1), node(2)];
-    let form = if nodes[0].released {
+    let form = if nodes[0].plain {
         Form::Visible
     } else {
         Form::Quiet
@@ -462,7 +463,7 @@ impl Model for Challenge {
                 |_, s: &State| s.seen == Seen::Agreed && s.nodes[0].writable,
             ));
         }
-        if self.released & 2 == 0 {
+        if self.plain & 2 == 0 {
             properties.extend([
                 Property::sometimes("a takeover after a challenge", |_, s: &State| {
                     s.seen == Seen::Challenged && leads(&s.nodes[1])

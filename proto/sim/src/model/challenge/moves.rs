@@ -34,9 +34,9 @@ pub fn offer(model: &Challenge, state: &State, n: u8, actions: &mut Vec<Act>) {
         actions.push(Act::Promote(n));
     }
     if state.restarts > 0 {
-        actions.push(Act::Restart(n, node.released));
+        actions.push(Act::Restart(n, node.plain));
         if model.beside() {
-            actions.push(Act::Restart(n, !node.released));
+            actions.push(Act::Restart(n, !node.plain));
         }
     }
     if model.grants {
@@ -55,7 +55,7 @@ fn asks(model: &Challenge, state: &State, n: u8) -> Vec<Ask> {
         if model.beside() {
             asks.push(Ask::Renew(Form::Visible));
         }
-        if !node.released {
+        if !node.plain {
             asks.push(Ask::Renew(Form::Quiet));
             if hold.reach > 0 {
                 asks.push(Ask::Check);
@@ -70,10 +70,10 @@ fn asks(model: &Challenge, state: &State, n: u8) -> Vec<Ask> {
     if node.writable || state.owner == n {
         return asks;
     }
-    if !node.released && state.form == Form::Quiet {
+    if !node.plain && state.form == Form::Quiet {
         asks.push(Ask::Challenge);
     }
-    let forms: &[Form] = match (node.released, model.beside()) {
+    let forms: &[Form] = match (node.plain, model.beside()) {
         (true, _) => &[Form::Visible],
         (false, true) => &[Form::Visible, Form::Quiet],
         (false, false) => &[Form::Quiet],

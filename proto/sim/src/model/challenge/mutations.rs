@@ -71,19 +71,19 @@ pub const MUTATIONS: &[(Mutation, &str)] = &[
     ),
     (
         Mutation::QuietStandsShort,
-        "beside a released member, a quiet record says that W is enough",
+        "beside a plain member, a quiet record says that W is enough",
     ),
     (
         Mutation::ChecksForEver,
-        "beside a released member, checks count however old the record is",
+        "beside a plain member, checks count however old the record is",
     ),
     (
         Mutation::CheckOfVisible,
-        "beside a released member, checks count without a quiet record",
+        "beside a plain member, checks count without a quiet record",
     ),
     (
         Mutation::RestartedCheck,
-        "beside a released member, a restarted agent takes the record for a new one",
+        "beside a plain member, a restarted agent takes the record for a new one",
     ),
     (
         Mutation::ReleaseNotForgotten,
@@ -104,7 +104,7 @@ pub const MUTATIONS: &[(Mutation, &str)] = &[
     ),
     (
         Mutation::ShortGrant,
-        "a released leader is granted W, and goes on for ttl",
+        "a plain leader is granted W, and goes on for ttl",
     ),
     (
         Mutation::MajorityIsEnough,

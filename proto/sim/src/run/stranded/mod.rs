@@ -168,7 +168,6 @@ impl Shift<'_> {
             world.net.both(Plane::Agent, leader, n) && world.net.both(Plane::Etcd, leader, ETCD)
         };
         world.nodes[n].script_fails + world.nodes[n].refuse_promotions > 0
-            || world.waits_a_week(n)
             || !world.lock_holder().is_none_or(reaches)
     }
 

@@ -70,7 +70,7 @@ pub fn is_recent(cx: &Context, at: Option<MonoTime>) -> bool {
 /// The worst case: after a slow claim, the next leader that is lost at once is replaced later, but before `ttl`.
 pub fn first_lease_ms(cx: &Context) -> u64 {
     let config = &cx.settings.cluster;
-    let may_grow = cx.view().is_some_and(protocol::all_challenge);
+    let may_grow = cx.view().is_some_and(protocol::all_ours);
     match may_grow && is_recent(cx, cx.memory.stalls.slow_claim_at()) {
         true => long_lease_ms(config),
         false => config.native.lease_ms,
