@@ -80,18 +80,6 @@ pub(crate) fn in_text(text: &str) -> impl Iterator<Item = Found> {
     })
 }
 
-/// Replaces each suspicious character with its ASCII equivalent.
-pub(crate) fn replaced(text: &str) -> String {
-    let mut plain = String::with_capacity(text.len());
-    for character in text.chars() {
-        match Odd::of(character) {
-            Some(odd) => plain.push_str(odd.plain),
-            None => plain.push(character),
-        }
-    }
-    plain
-}
-
 /// Returns a warning for each key whose name or value contains an invisible or look-alike character. The warnings do
 /// not show values.
 pub fn in_document(document: &Map<String, Value>) -> Vec<String> {
@@ -124,18 +112,6 @@ fn visit(path: &str, key: &str, value: &Value, notes: &mut Vec<String>) {
     }
 }
 
-/// Decodes a file. The error says where it is not UTF-8.
-pub(crate) fn decode(bytes: Vec<u8>) -> Result<String, String> {
-    if bytes.starts_with(&[0xff, 0xfe]) || bytes.starts_with(&[0xfe, 0xff]) {
-        return Err(String::from("the file is in UTF-16: save it as UTF-8"));
-    }
-    String::from_utf8(bytes).map_err(|err| {
-        let valid = err.as_bytes().iter().take(err.utf8_error().valid_up_to());
-        let line = 1 + valid.filter(|byte| **byte == b'\n').count();
-        format!("line {line} is not valid UTF-8: save the file as UTF-8")
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -159,12 +135,5 @@ mod tests {
                 "postgresql.pg_hba.1 contains an invisible character (U+200B): remove it",
             ]
         );
-    }
-
-    #[test]
-    fn another_encoding_is_reported_with_its_line() {
-        let refused = |bytes: &[u8]| decode(bytes.to_vec()).expect_err("not UTF-8");
-        assert!(refused(b"a: 1\n\n# caf\xe9\n").starts_with("line 3 is not valid UTF-8"));
-        assert!(refused(b"\xff\xfea\0").contains("UTF-16"));
     }
 }

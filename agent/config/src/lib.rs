@@ -33,6 +33,7 @@ pub mod rules;
 pub mod schema;
 pub mod secret;
 mod source;
+pub mod text;
 mod types;
 pub mod validate;
 pub mod value;

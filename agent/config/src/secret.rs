@@ -32,9 +32,8 @@ pub(crate) fn only_line(path: &Path) -> Result<String, String> {
     if !path.metadata().map_err(unreadable)?.is_file() {
         return Err("is no regular file".into());
     }
-    let text = std::fs::read_to_string(path).map_err(unreadable)?;
-    let line = text.trim_start_matches('\u{feff}');
-    match line.trim_end_matches(['\r', '\n']) {
+    let text = crate::text::read_file(path).map_err(unreadable)?;
+    match text.trim_end_matches(['\r', '\n']) {
         "" => Err("is empty".into()),
         line if line.contains(['\r', '\n', '\0']) => Err("is not one line of text".into()),
         line => Ok(line.to_owned()),

@@ -236,22 +236,12 @@ fn list_directory(path: &Path) -> Result<Vec<PathBuf>, ConfigError> {
     Ok(found)
 }
 
-/// A configuration larger than this is a mistake (a log file, a device).
-const FILE_LIMIT: u64 = 16 << 20;
-
 fn read_file(path: &Path) -> Result<Layer, ConfigError> {
     let failed = |source| ConfigError::Read {
         path: path.to_owned(),
         source,
     };
-    let length = fs::metadata(path).map_err(failed)?.len();
-    if length > FILE_LIMIT {
-        return Err(failed(std::io::Error::other(format!(
-            "the file is too large for a configuration ({length} bytes)"
-        ))));
-    }
-    let bytes = fs::read(path).map_err(failed)?;
-    let text = characters::decode(bytes).map_err(|why| failed(std::io::Error::other(why)))?;
+    let text = crate::text::read_file(path).map_err(failed)?;
     parse_layer(path.display().to_string(), Some(path.to_owned()), &text)
 }
 

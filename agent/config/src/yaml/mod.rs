@@ -79,24 +79,14 @@ pub struct Document {
 
 /// Like [`from_str`], but also reports unquoted passwords that YAML alters.
 pub fn read(text: &str) -> Result<Document, YamlError> {
-    compose(text).map_err(|error| blame_character(text, error))
-}
-
-/// Attributes an error to an invisible or look-alike character if replacing such characters fixes
-/// the error. The parser itself often reports a later line.
-fn blame_character(text: &str, error: YamlError) -> YamlError {
-    let before = characters::in_text(text).take_while(|found| found.line <= error.line);
-    let Some(found) = before.last() else {
-        return error;
-    };
-    match compose(&characters::replaced(text)) {
-        Err(other) if other.line <= error.line => error,
-        _ => YamlError {
-            line: found.line,
-            column: found.column,
-            problem: format!("found {}", found.odd),
-        },
-    }
+    compose(text).map_err(|mut error| {
+        // The parser often reports a later line than the one with the cause.
+        let before = characters::in_text(text).take_while(|found| found.line <= error.line);
+        if let Some(found) = before.last() {
+            error.problem = format!("{}. The cause may be in {found}", error.problem);
+        }
+        error
+    })
 }
 
 fn compose(text: &str) -> Result<Document, YamlError> {

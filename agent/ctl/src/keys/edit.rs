@@ -10,18 +10,15 @@ use crate::output::diff;
 use crate::output::terminal::{Screen, Tone};
 use crate::say;
 use garden_config::limits::{self, Excess, Limit};
-use garden_config::{characters, dynamic, merge, rules, value, yaml};
+use garden_config::{characters, dynamic, merge, rules, text, value, yaml};
 use proto::config::ClusterConfig;
 use proto::dcs::{Compare, Key, Op, Txn};
 use serde_json::{Map, Value};
 use std::fs::OpenOptions;
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-
-/// Maximum size of an input file, far above that of any real configuration.
-const INPUT_BYTES_MAX: u64 = 16 << 20;
 
 /// `edit-config`.
 pub async fn edit(session: &Session, args: EditConfig) -> CtlResult<()> {
@@ -200,23 +197,8 @@ fn read_document(file: &str) -> CtlResult<Map<String, Value>> {
         what: format!("failed to read {file}"),
         source,
     };
-    let text = match file {
-        "-" => read_text(io::stdin().lock()),
-        path => std::fs::File::open(path).and_then(read_text),
-    };
+    let text = text::read_argument(Path::new(file), text::SETTINGS_MIB_MAX);
     parse_document(&text.map_err(failed)?, file)
-}
-
-fn read_text(input: impl Read) -> io::Result<String> {
-    let mut bytes = Vec::new();
-    input.take(INPUT_BYTES_MAX + 1).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > INPUT_BYTES_MAX {
-        return Err(io::Error::other(format!(
-            "it exceeds the input size limit of {} MiB; nothing was changed",
-            INPUT_BYTES_MAX >> 20
-        )));
-    }
-    String::from_utf8(bytes).map_err(io::Error::other)
 }
 
 fn parse_document(text: &str, origin: &str) -> CtlResult<Map<String, Value>> {
@@ -251,7 +233,7 @@ fn edited(cluster: &Cluster, before: &Map<String, Value>) -> CtlResult<Map<Strin
             "nothing was changed; set EDITOR to use another editor",
         );
     }
-    let text = std::fs::File::open(&file.0).and_then(read_text);
+    let text = text::read_file(&file.0);
     let text = text.map_err(|source| CtlError::Io {
         what: format!("failed to read {}", file.0.display()),
         source,

@@ -15,17 +15,16 @@ use crate::output::terminal::Screen;
 use crate::reports::members::again;
 use crate::{outcome, sayn};
 use clap::CommandFactory;
+use garden_config::text;
 use proto::dcs::MemberRecord;
 use serde_json::Value;
-use std::io::Read;
-use std::path::Path;
 use target::{Target, problem};
 use tokio_postgres::types::Type;
 use tokio_postgres::{Client, SimpleQueryMessage};
 use values::{Cell, unquoted};
 
-/// Maximum size of SQL from a file or a pipe.
-const SQL_BYTES_MAX: u64 = 64 << 20;
+/// Maximum size of SQL from a file or a pipe. More is refused: its first part could be a `DELETE` without `WHERE`.
+const SQL_MIB_MAX: u64 = 64;
 
 /// The column names and rows of a query result.
 type Table = (Vec<String>, Vec<Vec<Cell>>);
@@ -77,7 +76,7 @@ fn sql(args: &Query) -> CtlResult<String> {
             "for example -c 'SELECT now()'",
         ),
         (Some(sql), None) => Ok(sql.clone()),
-        (None, Some(file)) => read_sql(file).map_err(|err| {
+        (None, Some(file)) => text::read_argument(file, SQL_MIB_MAX).map_err(|err| {
             let text = format!("--file {}: {err}", file.display());
             Cli::command()
                 .error(clap::error::ErrorKind::InvalidValue, text)
@@ -98,25 +97,6 @@ fn format(name: &str) -> CtlResult<Format> {
             Err(Cli::command().error(kind, text).into())
         }
     }
-}
-
-/// The text of a file; `-` is standard input. A long text is refused: its first part could be a `DELETE` without `WHERE`.
-fn read_sql(file: &Path) -> std::io::Result<String> {
-    let mut bytes = Vec::new();
-    if file.as_os_str() == "-" {
-        let stdin = std::io::stdin().lock();
-        stdin.take(SQL_BYTES_MAX + 1).read_to_end(&mut bytes)?;
-    } else {
-        let file = std::fs::File::open(file)?;
-        file.take(SQL_BYTES_MAX + 1).read_to_end(&mut bytes)?;
-    }
-    if bytes.len() as u64 > SQL_BYTES_MAX {
-        return Err(std::io::Error::other(format!(
-            "the size limit of SQL is {} MiB, so nothing was run; use psql",
-            SQL_BYTES_MAX >> 20
-        )));
-    }
-    String::from_utf8(bytes).map_err(std::io::Error::other)
 }
 
 fn no_connection(args: &Query) -> String {

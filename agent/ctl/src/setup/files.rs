@@ -2,7 +2,6 @@
 
 use crate::error::{CtlError, CtlResult, says};
 use crate::say;
-use garden_client::disk::read_small;
 use nix::unistd::{Group, User};
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Write};
@@ -94,18 +93,12 @@ pub fn exists(path: impl AsRef<Path>) -> CtlResult<bool> {
     path.try_exists().map_err(failed("examine", path))
 }
 
-/// The text of a small file, without a byte order mark; `None` if the file is missing.
+/// The text of a small file; `None` if the file is missing.
 pub fn read_if_there(path: impl AsRef<Path>) -> CtlResult<Option<String>> {
     let path = path.as_ref();
-    let Some(bytes) = read_small(path).map_err(failed("read", path))? else {
-        return Ok(None);
-    };
-    match String::from_utf8(bytes) {
-        Ok(text) => Ok(Some(text.trim_start_matches('\u{feff}').to_owned())),
-        Err(_) => says(
-            format!("{} is not text in UTF-8", path.display()),
-            "check that it is the right file, and that no editor has converted it",
-        ),
+    match garden_config::text::read_file(path) {
+        Err(err) if err.kind() == io::ErrorKind::NotFound => Ok(None),
+        text => text.map(Some).map_err(failed("read", path)),
     }
 }
 

@@ -102,7 +102,7 @@ async fn query_refuses_an_unknown_format_and_too_much_sql_before_it_connects() {
         "query -m gd-x -f -",
         &sql,
         2,
-        "limit of SQL is 64 MiB",
+        "size limit of 64 MiB",
     );
 }
 

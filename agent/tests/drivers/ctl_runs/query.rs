@@ -115,6 +115,8 @@ fn values_are_printed_as_patronictl_prints_them() {
 fn pipes_and_errors(stage: &Stage) {
     let args = ["query", "-U", "postgres", "-d", "postgres", "--file", "-"];
     assert_eq!(stage.gardenctl(&args, "select 7 a").stdout, "a\n7\n");
+    let with_mark = stage.gardenctl(&args, "\u{feff}select 7 a\r\n");
+    assert_eq!(with_mark.stdout, "a\n7\n");
     let wrong = stage.gardenctl(&args, "selec 7");
     assert!(wrong.stdout.ends_with("SQLSTATE: 42601\n"), "{wrong:?}");
     assert!(wrong.stderr.contains("\"selec\""), "{wrong:?}");

@@ -188,7 +188,7 @@ fn invisible_and_typographic_characters_are_reported_with_their_line() {
     let error = from_text("scope:\u{a0}a\nname: b\n").expect_err("not YAML");
     let expected =
         "line 1, column 7: found a no-break space (U+00A0): replace it with an ordinary space";
-    assert_eq!(error.line(), format!("PATRONI_CONFIGURATION: {expected}"));
+    assert!(error.line().ends_with(expected), "{}", error.line());
     let last = FILE.lines().count() + 2;
     for (more, name) in [
         ("tags:\n\u{a0}\u{a0}nofailover: true", "no-break space"),

@@ -11,19 +11,16 @@ use crate::setup::authority::{Authority, Certificate, HOST_DAYS, server_names};
 use crate::setup::files;
 use crate::setup::host::{AUTHORITY, SERVER_CERTIFICATE};
 use garden_client::tls::{ClientTls, client_config};
+use garden_config::text;
 use garden_report::rest::cluster::host_and_port;
 use proto::dcs::hosts::Host;
 use rustls_pki_types::ServerName;
 use std::collections::BTreeMap;
-use std::io::Read;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// Texts in PEM form, by the names of their files or members.
 type Pems = BTreeMap<String, String>;
-
-/// The longest key that is read from standard input, in bytes.
-const KEY_BYTES_MAX: u64 = 64 << 10;
 
 /// How long the other hosts may take to load their certificates.
 const LOAD_LIMIT: Duration = Duration::from_secs(45);
@@ -36,7 +33,7 @@ pub fn authority(model: &Model, key_file: Option<&Path>) -> CtlResult<Option<Aut
     let key = match key_file {
         _ if !model.has_tls => return Ok(None),
         Some(path) if path == Path::new("-") => {
-            let text = std::io::read_to_string(std::io::stdin().take(KEY_BYTES_MAX));
+            let text = text::read(std::io::stdin(), text::SETTINGS_MIB_MAX);
             text.map_err(files::failed("read", Path::new("standard input")))?
         }
         Some(path) => files::read(path)?,
@@ -47,7 +44,7 @@ pub fn authority(model: &Model, key_file: Option<&Path>) -> CtlResult<Option<Aut
             );
         }
     };
-    Authority::load(files::read(AUTHORITY)?, key.trim_start_matches('\u{feff}')).map(Some)
+    Authority::load(files::read(AUTHORITY)?, &key).map(Some)
 }
 
 /// The new host's files, and the server certificate of each host. All of these get the same names.
