@@ -250,6 +250,7 @@ fn any_value() -> impl Strategy<Value = Value> {
         "[a-z:#'\"\\-?,{}\\[\\]&*!|>%@` \n]{0,10}",
         "[0-9_:.xeE+-]{0,8}",
         "\\PC{0,6}",
+        "[a \\x00-\\x1f\\x7f-\\xa1\u{2028}\u{feff}\u{ffff}\u{1f331}]{0,12}",
     ];
     let leaf = prop_oneof![
         Just(Value::Null),
@@ -271,7 +272,7 @@ proptest! {
     #[test]
     fn what_is_written_reads_back(value in any_value()) {
         prop_assert_eq!(from_str(&to_string(&value)), Ok(value.clone()), "{}", to_string(&value));
-        let narrow = to_string_wide(&value, 4);
+        let narrow = to_string_wide(&value, 5);
         prop_assert_eq!(from_str(&narrow), Ok(value.clone()), "{}", narrow);
         prop_assert_eq!(from_str(&to_flow(&value)), Ok(value.clone()), "{}", to_flow(&value));
     }
