@@ -173,7 +173,8 @@ fn put<T>(place: &mut Option<T>, value: T) -> Option<()> {
 }
 
 fn number<T: std::str::FromStr>(digits: &str) -> Option<T> {
-    super::number(digits)
+    let plain = !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit());
+    plain.then(|| digits.parse().ok()).flatten()
 }
 
 /// The index of the name that the word spells or abbreviates.

@@ -3,6 +3,8 @@
 mod loose;
 
 use jiff::civil::{Date, DateTime, Time};
+use jiff::fmt::strtime::BrokenDownTime;
+use jiff::tz::Offset;
 use proto::time::WallTime;
 
 /// A date and time, with an optional UTC offset.
@@ -17,8 +19,7 @@ pub struct Stamp {
 enum Zone {
     #[default]
     Missing,
-    /// The UTC offset in seconds.
-    Offset(i32),
+    Offset(Offset),
     /// An abbreviation, padded with blanks. Many stand for several offsets.
     Abbreviation([u8; 5]),
 }
@@ -93,16 +94,11 @@ impl Stamp {
         }
     }
 
-    fn offset_seconds(&self) -> Option<i32> {
-        match self.zone {
-            Zone::Offset(seconds) => Some(seconds),
-            Zone::Missing | Zone::Abbreviation(_) => None,
-        }
-    }
-
     /// Microseconds since 1970, rounded down; `None` without a zone.
     pub fn micros(&self) -> Option<i64> {
-        let offset = jiff::tz::Offset::from_seconds(self.offset_seconds()?).ok()?;
+        let Zone::Offset(offset) = self.zone else {
+            return None;
+        };
         let stamp = offset.to_timestamp(self.local).ok()?;
         i64::try_from(stamp.as_nanosecond().div_euclid(1000)).ok()
     }
@@ -127,28 +123,18 @@ impl Stamp {
 
     /// `YYYY-MM-DDThh:mm:ss[.ffffff]+hh:mm[:ss]` with `between` in the place of `T`.
     pub fn render(&self, between: char) -> String {
-        let (date, time) = (self.local.date(), self.local.time());
-        let mut text = format!(
-            "{:04}-{:02}-{:02}{between}{:02}:{:02}:{:02}",
-            date.year(),
-            date.month(),
-            date.day(),
-            time.hour(),
-            time.minute(),
-            time.second()
-        );
-        let micros = time.subsec_nanosecond() / 1000;
-        if micros != 0 {
-            text.push_str(&format!(".{micros:06}"));
-        }
-        if let Some(offset) = self.offset_seconds() {
-            let sign = if offset < 0 { '-' } else { '+' };
-            let (hours, rest) = (offset.abs() / 3600, offset.abs() % 3600);
-            text.push_str(&format!("{sign}{hours:02}:{:02}", rest / 60));
-            // Some historical time zones have offsets with seconds.
-            if rest % 60 != 0 {
-                text.push_str(&format!(":{:02}", rest % 60));
-            }
+        let fraction = match self.local.microsecond() + self.local.millisecond() {
+            0 => "",
+            _ => "%.6f",
+        };
+        let mut text = self
+            .local
+            .strftime(&format!("%F{between}%T{fraction}"))
+            .to_string();
+        if let Zone::Offset(offset) = self.zone {
+            let mut zone = BrokenDownTime::default();
+            zone.set_offset(Some(offset));
+            text.extend(zone.to_string("%:z"));
         }
         text
     }
@@ -161,79 +147,42 @@ pub fn status_form(text: &str) -> String {
     Stamp::parse(text).map_or_else(|| text.to_owned(), |stamp| stamp.render(' '))
 }
 
-fn number<T: std::str::FromStr>(digits: &str) -> Option<T> {
-    let plain = !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit());
-    plain.then(|| digits.parse().ok()).flatten()
-}
-
 fn split_date(text: &str) -> Option<(Date, &str)> {
-    let year = number(text.get(..4)?)?;
-    let (month, day, rest) = if text.get(4..5)? == "-" {
-        if text.get(7..8)? != "-" {
-            return None;
-        }
-        (text.get(5..7)?, text.get(8..10)?, text.get(10..)?)
-    } else if year < 1970 {
-        // These digits are rather the seconds that `date +%s` prints.
-        return None;
-    } else {
-        (text.get(4..6)?, text.get(6..8)?, text.get(8..)?)
-    };
-    Some((Date::new(year, number(month)?, number(day)?).ok()?, rest))
+    let is_long = text.get(4..5)? == "-";
+    let (date, rest) = text.split_at_checked(if is_long { 10 } else { 8 })?;
+    let date: Date = date.parse().ok()?;
+    // Other digits are rather the seconds that `date +%s` prints.
+    (is_long || date.year() >= 1970).then_some((date, rest))
 }
 
 fn parse_time(text: &str) -> Option<Time> {
-    if text.is_empty() {
-        return Some(Time::midnight());
+    // The library takes at most nine digits of a fraction.
+    let end = text.find(['.', ',']).map_or(text.len(), |at| at + 10);
+    match text.get(..end).unwrap_or(text) {
+        "" => Some(Time::midnight()),
+        time => format!("T{time}").parse().ok(),
     }
-    let (clock, fraction) = text.split_once(['.', ',']).unwrap_or((text, "0"));
-    let compact: String = clock.chars().filter(|c| *c != ':').collect();
-    let well_placed = !clock.contains(':') || clock.split(':').all(|part| part.len() == 2);
-    // In `14.05`, the dot stands for a colon as often as for a fraction.
-    let has_stray_fraction = clock != text && compact.len() < 6;
-    if has_stray_fraction || !well_placed || !matches!(compact.len(), 2 | 4 | 6) {
-        return None;
-    }
-    let part = |at: usize| compact.get(at..at + 2).map_or(Some(0), number);
-    if fraction.is_empty() || !fraction.bytes().all(|b| b.is_ascii_digit()) {
-        return None;
-    }
-    let nanos: i32 = number(
-        &format!("{fraction:0<9}")
-            .chars()
-            .take(9)
-            .collect::<String>(),
-    )?;
-    Time::new(part(0)?, part(2)?, part(4)?, nanos).ok()
 }
 
 fn parse_zone(text: &str) -> Option<Zone> {
     if matches!(text, "Z" | "z" | "UTC" | "GMT") {
-        return Some(Zone::Offset(0));
+        return Some(Zone::Offset(Offset::UTC));
     }
-    let sign = match text.chars().next() {
-        None => return Some(Zone::Missing),
-        Some('+') => 1,
-        Some('-') => -1,
-        Some(_) => {
+    let (sign, digits) = match text.split_at_checked(1) {
+        None if text.is_empty() => return Some(Zone::Missing),
+        Some(signed @ ("+" | "-", _)) => signed,
+        _ => {
             let is_name = text.len() >= 3 && text.bytes().all(|b| b.is_ascii_uppercase());
             let letters = format!("{text:5}").into_bytes().try_into().ok()?;
             return is_name.then_some(Zone::Abbreviation(letters));
         }
     };
     // The hours may have one digit: `-3`, `+5:30`.
-    let written = text.get(1..)?;
-    let hours = written.split(':').next().unwrap_or_default();
-    let zero = if hours.len() == 1 { "0" } else { "" };
-    let digits: String = zero
-        .chars()
-        .chain(written.chars().filter(|c| *c != ':'))
-        .collect();
-    let at = |index: usize| digits.get(index..index + 2).map_or(Some(0), number::<i32>);
-    let fits = matches!(digits.len(), 2 | 4 | 6) && digits.bytes().all(|b| b.is_ascii_digit());
-    let (hours, minutes, seconds) = (at(0)?, at(2)?, at(4)?);
-    (fits && hours < OFFSET_HOURS_MAX && minutes < 60 && seconds < 60)
-        .then_some(Zone::Offset(sign * (hours * 3600 + minutes * 60 + seconds)))
+    let has_one_digit = digits.split(':').next()?.len() == 1;
+    let text = format!("{sign}{}{digits}", if has_one_digit { "0" } else { "" });
+    let read = |format| BrokenDownTime::parse(format, &text).ok()?.offset();
+    let offset = read("%:::z").or_else(|| read("%z"))?;
+    (offset.seconds().abs() < OFFSET_HOURS_MAX * 3600).then_some(Zone::Offset(offset))
 }
 
 #[cfg(test)]
