@@ -207,6 +207,12 @@ impl GuardianClient {
         self.0.lock().hello.clone()
     }
 
+    /// The guardian's release, for display.
+    pub fn release(&self) -> String {
+        let release = self.0.lock().hello.release.clone();
+        release.unwrap_or_else(|| garden_report::rest::member::UNKNOWN_GUARDIAN.into())
+    }
+
     /// Whether the guardian is connected and has responded recently.
     pub fn is_alive(&self) -> bool {
         let state = self.0.lock();

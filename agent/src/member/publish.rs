@@ -80,6 +80,7 @@ impl Member {
         let snapshot = Published {
             postgres: attributed.map_or_else(|| Arc::clone(&plain.postgres), Arc::new),
             foreign_senders: senders::barred(known),
+            guardian_version: Some(self.guardian.release()),
             unconfirmed,
             newer_settings: self.past.newer.clone(),
             view: last_view.clone().filter(|_| current.is_some()),

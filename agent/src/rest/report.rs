@@ -44,6 +44,7 @@ pub(super) async fn of_member(shared: &Shared, published: &Published) -> MemberR
         name: Some(settings.me.clone()),
         scope: Some(settings.scope.clone()),
         version: Some(env!("CARGO_PKG_VERSION").into()),
+        guardian_version: published.guardian_version.clone(),
         state: Some(published.state.as_str().into()),
         role: Some(published.role.as_str().into()),
         rule: Some(published.rule.clone()),

@@ -338,6 +338,7 @@ fn answers_survive_the_wire() {
         fit: true,
         measured: ms(3),
         fencing: Some(ms(6)),
+        release: Some("0.6.0".into()),
         method: "scan".into(),
         kept: Some(some_notes()),
     };

@@ -4,6 +4,7 @@ use super::notes::Notes;
 use super::{Agent, Documents, Patient};
 use garden_report::overview::problems;
 use garden_report::rest::live::SILENT;
+use garden_report::rest::member::{MemberReport, UNKNOWN_GUARDIAN};
 use proto::ids::MemberName;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -57,6 +58,18 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
             && let Some(trouble) = problems::not_reloaded(scope, name, report)
         {
             notes.warn(CHECK, format!("{name}: {trouble}"));
+        }
+        if documents
+            .report
+            .as_ref()
+            .and_then(MemberReport::other_guardian)
+            == Some(UNKNOWN_GUARDIAN)
+        {
+            let text = format!(
+                "the guardian of {name} runs version {UNKNOWN_GUARDIAN}, and those before 0.5.0 can leave a second primary \
+                 running: restart the service garden-agent there while that member is a standby"
+            );
+            notes.warn(CHECK, text);
         }
         let version = version(documents);
         versions.entry(version).or_default().push(name.as_str());
@@ -119,7 +132,14 @@ fn version(documents: &Documents) -> String {
         .pointer("/patroni/version")
         .and_then(Value::as_str);
     match (own, patroni) {
-        (Some(own), _) => format!("garden-agent {own}"),
+        (Some(own), _) => match documents
+            .report
+            .as_ref()
+            .and_then(MemberReport::other_guardian)
+        {
+            Some(guardian) => format!("garden-agent {own} with guardian {guardian}"),
+            None => format!("garden-agent {own}"),
+        },
         (None, Some(patroni)) => format!("Patroni {patroni}"),
         (None, None) => String::from("an unknown agent"),
     }

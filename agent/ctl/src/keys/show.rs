@@ -141,9 +141,11 @@ async fn agent_version(session: &Session, record: &MemberRecord) -> String {
         return String::new();
     }
     let about = document(session, record, Some("garden")).await;
-    match MemberReport::parse(&about.unwrap_or_default()).version {
-        Some(version) => format!(" (garden-agent {version})"),
-        None => String::from(" (garden-agent)"),
+    let report = MemberReport::parse(&about.unwrap_or_default());
+    match (&report.version, report.other_guardian()) {
+        (Some(version), Some(other)) => format!(" (garden-agent {version}) (guardian {other})"),
+        (Some(version), None) => format!(" (garden-agent {version})"),
+        (None, _) => String::from(" (garden-agent)"),
     }
 }
 

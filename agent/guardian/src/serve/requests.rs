@@ -95,6 +95,7 @@ impl Guardian {
             fencing: self.fitness.fencing(),
             method: String::from(if self.namespace { "namespace" } else { "scan" }),
             kept: self.kept.clone(),
+            release: Some(proto::version::VERSION.into()),
         }
     }
 

@@ -14,6 +14,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
+/// The version of a guardian that does not report it.
+pub const UNKNOWN_GUARDIAN: &str = "0.5.0 or older";
+
 /// Who checks a member's health.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -72,6 +75,8 @@ report! {
     scope: String = "string",
     /// The version of garden-agent.
     version: String = "string",
+    /// The version of the guardian, which an upgrade of the agent does not replace.
+    guardian_version: String = "string",
     /// The state of PostgreSQL, as in `GET /patroni`.
     state: String = "string",
     /// The member's role, as in `GET /patroni`.
@@ -187,6 +192,12 @@ fn property(name: &str, types: &[&str], description: &str) -> (String, Value) {
 }
 
 impl MemberReport {
+    /// The guardian's version, if it is not the agent's.
+    pub fn other_guardian(&self) -> Option<&str> {
+        let guardian = self.guardian_version.as_deref();
+        guardian.filter(|_| self.guardian_version != self.version)
+    }
+
     /// Whether this rule has made the last decision.
     pub fn has_rule(&self, rule: &str) -> bool {
         self.rule.as_deref() == Some(rule)

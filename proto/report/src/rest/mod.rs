@@ -98,6 +98,9 @@ pub struct Published {
     /// The guardian's self-test forbids this member to take the lock.
     #[serde(default)]
     pub guardian_unfit: bool,
+    /// The release of the guardian, which outlives an upgrade of the agent.
+    #[serde(default)]
+    pub guardian_version: Option<String>,
     /// The highest epoch that this member knows.
     pub epoch: Epoch,
     /// The status for the other members, without the times; see [`Published::peer_status`].
@@ -201,6 +204,7 @@ impl Published {
             newer_settings: Vec::new(),
             watchdog_failed: false,
             guardian_unfit: false,
+            guardian_version: None,
             epoch: Epoch::default(),
             peer: PeerStatus::default(),
             requests: OperatorRequests::default(),

@@ -109,7 +109,7 @@ pub struct Greeting {
     pub is_parent: bool,
     /// The deadline for killing PostgreSQL, if set.
     pub armed: Option<Armed>,
-    /// The configured fencing time is enough for this host. Older agents, which do not know `fencing`, lead only then.
+    /// The configured fencing time is enough for this host.
     pub fit: bool,
     /// How long killing dummy processes took in the guardian's self-test.
     pub measured: Duration,
@@ -120,6 +120,8 @@ pub struct Greeting {
     /// The fencing time that this host needs; `None` if fencing does not work. An older guardian reports only `fit`,
     /// which is read as zero or `None`.
     pub fencing: Option<Duration>,
+    /// The guardian's release, which can be older than the agent's; `None` for 0.5.0 and older.
+    pub release: Option<String>,
 }
 
 /// A message from the guardian. A response has the `id` of its request; a notification has zero.
@@ -402,14 +404,16 @@ impl Greeting {
             w.bytes(kept.session.as_bytes());
             w.bytes(&kept.blob);
         });
-        if self.fencing != self.implied_fencing() {
-            w.option(self.fencing, Writer::duration);
+        w.option(self.fencing, Writer::duration);
+        if let Some(release) = &self.release {
+            w.bytes(release.as_bytes());
         }
     }
 
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         let mut greeting = Self {
             fencing: None,
+            release: None,
             version: u16::try_from(r.u32()?).map_err(|_| Malformed)?,
             pid: r.i32()?,
             session: r.text()?,
@@ -430,6 +434,7 @@ impl Greeting {
             true => greeting.implied_fencing(),
             false => r.option(Reader::duration)?,
         };
+        greeting.release = (!r.0.is_empty()).then(|| r.text()).transpose()?;
         Ok(greeting)
     }
 }

@@ -215,6 +215,20 @@ async fn version_names_the_agent_of_each_member() {
         outcome.stdout.contains("gd-b: Patroni 4.1.5\n"),
         "{outcome:?}"
     );
+    let guardians = [
+        ("9.8.7", "9.8.7)\n", false),
+        ("9.8.6", "9.8.7) (guardian 9.8.6)\n", false),
+        ("0.5.0 or older", "9.8.7) (guardian 0.5.0 or older)\n", true),
+    ];
+    for (guardian, shown, warns) in guardians {
+        let about = about.replace('}', &format!(r#", "guardian_version": "{guardian}"}}"#));
+        stage.agents.answer("gd-a", "GET /garden", 200, &about);
+        let outcome = stage.gardenctl(&["version", "demo"], "");
+        assert!(outcome.stdout.contains(shown), "{outcome:?}");
+        let outcome = stage.gardenctl(&["doctor"], "");
+        let warned = outcome.stdout.contains("the guardian of gd-a runs version");
+        assert_eq!(warned, warns, "{outcome:?}");
+    }
 }
 
 #[tokio::test]
