@@ -85,11 +85,12 @@ jobs:
           - packages
           - package-pages
           - debian-13
-          - kubernetes
+          # The part kubernetes needs cgroup v1, which the runners lack.
+          - manifests
     runs-on: ubuntu-24.04
     container:
       image: rust:1-bookworm
-      # The tests mount their own files and use published ports, so the Docker engine runs in this container.
+      # For deploy/lib/start-docker.
       options: --privileged --volume /var/lib/docker
     steps:
       - uses: actions/checkout@v4
@@ -99,10 +100,8 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      - run: |
-          dockerd >/tmp/dockerd.log 2>&1 &
-          timeout 60 sh -c 'until docker info; do sleep 1; done'
-          ./deploy/test --long ${{ matrix.part }}
+      - run: ./deploy/lib/start-docker
+      - run: ./deploy/test --long ${{ matrix.part }}
   # What the other jobs replace: the compiled agent, PGDG's packages, Supabase's own images, and systemd.
   gardenos-defaults:
     runs-on: ubuntu-24.04

@@ -28,16 +28,14 @@ jobs:
     runs-on: ubuntu-24.04
     container:
       image: rust:1-bookworm
-      # The test mounts its own files, so the Docker engine runs in this container.
+      # For deploy/lib/start-docker.
       options: --privileged --volume /var/lib/docker
     steps:
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$PWD" && apt-get update && apt-get install -y docker.io
-      - run: |
-          dockerd >/tmp/dockerd.log 2>&1 &
-          timeout 60 sh -c 'until docker info; do sleep 1; done'
-          ./deploy/release
-          ./deploy/packaging/test
+      - run: ./deploy/lib/start-docker
+      - run: ./deploy/release
+      - run: ./deploy/packaging/test
       - uses: actions/upload-artifact@v4
         with:
           name: release

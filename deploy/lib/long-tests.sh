@@ -10,7 +10,7 @@ declare -A long_groups=(
 long_groups[containers]="stack-hosts ${long_groups[stack-deployment]} stack-services stack-faults stack-operations packages package-pages debian-13"
 # shellcheck disable=SC2034,SC2206 # for that script; the groups are split on purpose
 long_parts=(models schedules ${long_groups[seeds]} drivers clusters guarantees procedures backups sites monitoring patroni pages upgrades
-    ${long_groups[containers]} kubernetes openapi dependencies oldest-rust workflows)
+    ${long_groups[containers]} manifests kubernetes openapi dependencies oldest-rust workflows)
 
 # The exit status of a part that cannot run on this machine.
 skipped=77
@@ -188,9 +188,13 @@ long_debian_13() {
         in_containers ./deploy/{packaging/test,packaging/test-pages,ansible/test}' --debian 13' './deploy/lib/test-fresh-host 13'
 }
 
-long_kubernetes() {
+long_manifests() {
     command -v micromamba >/dev/null || skip "Kubernetes comes from conda-forge: install micromamba" || return
-    as_root ./deploy/kubernetes/test drift || return
+    as_root ./deploy/kubernetes/test drift
+}
+
+long_kubernetes() {
+    long_manifests || return
     [ "$(docker info --format '{{.CgroupVersion}}' 2>/dev/null)" = 1 ] || skip "the test cluster needs a Docker engine with cgroup v1" || return
     in_containers ./deploy/kubernetes/test
 }
