@@ -15,7 +15,7 @@ use proto::config::ClusterConfig;
 use proto::dcs::{Compare, Key, Op, Txn};
 use serde_json::{Map, Value};
 use std::fs::OpenOptions;
-use std::io::{self, Write};
+use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -6,7 +6,7 @@ use super::super::network::{ETCD, Plane};
 use super::super::postgres::Run;
 use super::super::world::World;
 use proto::core::seen::DataDir;
-use proto::dcs::{LeaseRecord, RecordState};
+use proto::dcs::RecordState;
 
 /// Whether the fault disables a machine or a link completely, or does not hinder commits. While any other fault lasts,
 /// a leader may be alive and unable to commit.
