@@ -3,6 +3,7 @@
 mod backups;
 pub mod commits;
 mod costs;
+mod features;
 mod gaps;
 mod large;
 mod maintenance;
@@ -25,6 +26,8 @@ pub enum Part {
     Asynchronous,
     /// Resource use of an idle asynchronous cluster: on its hosts, in PostgreSQL and in etcd.
     Costs,
+    /// Each command and route, on a usual cluster and with ten times the databases, tables, slots, settings and events.
+    Features,
     /// Errors and pauses of pgbench behind PgBouncer: switchovers, and one `gardenctl roll` for every ten of them.
     Maintenance,
     /// Write gaps of a large, busy database on cloud disks, and of the same steps without an agent. Needs root, cgroup v1 and 25 GB.
@@ -109,6 +112,7 @@ pub async fn run(builder: Builder, parts: &[Part], rounds: usize, shrink: u64) -
                 large::procedures::restore(builder, shrink, is_slow, figures).await?;
             }
             Part::LargeSites => large::procedures::swap(builder, shrink, figures).await?,
+            Part::Features => features::measure(builder, rounds, figures).await?,
             Part::Costs => costs::measure(&cluster.await?, figures).await?,
             Part::Upgrade => procedures::upgrade(builder, rounds, figures).await?,
             Part::Restore => procedures::restore(builder, rounds, figures).await?,
@@ -116,20 +120,6 @@ pub async fn run(builder: Builder, parts: &[Part], rounds: usize, shrink: u64) -
             Part::Sites => sites::measure(builder, rounds, figures).await?,
         }
     }
-    Ok(figures)
-}
-
-/// Measures the switchover and the restart of [`Part::Large`] with two versions, in alternating rounds.
-///
-/// # Errors
-/// As [`run`].
-pub async fn alternate(builders: [Builder; 2], rounds: usize, shrink: u64) -> Result<[Figures; 2]> {
-    let mut figures: [Figures; 2] = Default::default();
-    let progress = Progress::default();
-    let [first, second] =
-        builders.map(|builder| start(large::configure(builder, shrink), Part::Large, progress));
-    let clusters = [first.await?, second.await?];
-    large::alternate(&clusters, rounds, shrink, &mut figures).await?;
     Ok(figures)
 }
 

@@ -45,10 +45,6 @@ struct Args {
     /// Measure commit latency instead: with asynchronous, synchronous and quorum replication.
     #[arg(long, conflicts_with = "patroni")]
     commits: bool,
-    /// Compare with the `garden-agent` and `gardenctl` in this directory instead: the switchover and the restart of the
-    /// part `large`, in alternating rounds.
-    #[arg(long, value_name = "DIR", conflicts_with_all = ["patroni", "commits", "parts", "ports"])]
-    earlier: Option<PathBuf>,
 }
 
 fn main() -> ExitCode {
@@ -66,7 +62,7 @@ fn run(args: &Args) -> Result<()> {
     if let Some(postgres) = &args.postgres {
         ours = ours.with_postgres(postgres).context("--postgres")?;
     }
-    if args.earlier.is_some() || args.parts.iter().any(|part| part.is_large()) {
+    if args.parts.iter().any(|part| part.is_large()) {
         chaos_tests::disks::enter()?;
     }
     let runtime = chaos_tests::runtime()?;
@@ -80,16 +76,6 @@ fn run(args: &Args) -> Result<()> {
     if args.commits {
         let times = runtime.block_on(commits::run(builder(ours), args.rounds))?;
         print_commits(&times);
-        return Ok(());
-    }
-    if let Some(dir) = &args.earlier {
-        let mut earlier = ours.clone();
-        earlier.agent = std::path::absolute(dir.join("garden-agent")).context("--earlier")?;
-        earlier.ctl = earlier.agent.with_file_name("gardenctl");
-        let builders = [builder(ours), builder(earlier)];
-        let [ours, earlier] =
-            runtime.block_on(bench::alternate(builders, args.rounds, args.shrink))?;
-        print_table(&ours, Some(&earlier), "earlier");
         return Ok(());
     }
     let one = |binaries: Binaries, rounds| {
@@ -120,7 +106,7 @@ fn run(args: &Args) -> Result<()> {
         let rounds = args.patroni_rounds.unwrap_or(args.rounds);
         theirs = Some(one(binaries, rounds).context("Patroni")?);
     }
-    print_table(&one(ours, args.rounds)?, theirs.as_ref(), "Patroni");
+    print_table(&one(ours, args.rounds)?, theirs.as_ref());
     Ok(())
 }
 
@@ -142,14 +128,14 @@ fn print_commits(all: &[Times]) {
     );
 }
 
-fn print_table(ours: &Figures, theirs: Option<&Figures>, their_name: &str) {
+fn print_table(ours: &Figures, theirs: Option<&Figures>) {
     let head = [
         "median of",
         "rounds",
         "value",
         "range",
-        their_name,
-        &format!("{their_name} / ours"),
+        "Patroni",
+        "Patroni / ours",
     ];
     let rows = ours.rows.iter().map(|(name, values)| {
         let value = median(values);

@@ -68,37 +68,6 @@ pub(super) async fn measure(
     }
 }
 
-/// Measures the planned stops on two clusters that take turns, so that a change of the machine's speed affects both.
-pub(super) async fn alternate(
-    clusters: &[Cluster; 2],
-    rounds: usize,
-    shrink: u64,
-    figures: &mut [Figures; 2],
-) -> Result<()> {
-    for cluster in clusters {
-        let settled = cluster.settle(SETTLE_LIMIT).await?;
-        let leader = cluster.member(settled.leader)?;
-        Database { cluster, shrink }.create(leader).await?;
-    }
-    let planned = |(event, _): &(Event, &str)| matches!(event, Event::Switchover | Event::Restart);
-    for _ in 0..rounds {
-        for (event, name) in EVENTS.into_iter().filter(planned) {
-            for (cluster, figures) in clusters.iter().zip(&mut *figures) {
-                let writer = Writer::through_haproxy(cluster).await?;
-                once(
-                    &Database { cluster, shrink },
-                    &writer,
-                    (event, name),
-                    figures,
-                )
-                .await?;
-                writer.stop().await;
-            }
-        }
-    }
-    Ok(())
-}
-
 async fn once(
     database: &Database<'_>,
     writer: &Writer,
