@@ -79,7 +79,7 @@ groups:
     labels: {severity: critical}
     annotations:
       summary: "{{ $labels.name }} leads but takes no clients"
-      description: "WAL recovered after a crash has not reached enough synchronous standbys, or the leader can neither renew its lease nor commit."
+      description: "WAL recovered after a crash has not reached enough synchronous standbys, or the leader's data is unusable or outdated."
       runbook: docs/how-to/alerts.md#primaryheldback
   - alert: EtcdNotSeen
     expr: time() - patroni_dcs_last_seen > 60

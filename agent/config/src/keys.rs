@@ -103,7 +103,7 @@ pub const KEYS: &[Key] = &[
     key("restapi.verify_client", Word(&["none", "optional", "required"]), "none", "Which requests need a client certificate: none, those that change something, or all. Needs certfile and cafile.").env("PATRONI_RESTAPI_VERIFY_CLIENT"),
     key("restapi.allowlist", Texts, "", "Addresses, networks and host names that may send requests that change something. Without any protection, only loopback and the members may.").env("PATRONI_RESTAPI_ALLOWLIST"),
     key("restapi.allowlist_include_members", Flag, "false", "Also allow all members of the cluster.").env("PATRONI_RESTAPI_ALLOWLIST_INCLUDE_MEMBERS"),
-    key("restapi.http_extra_headers", Mapping, "", "Headers that are added to every response.").env("PATRONI_RESTAPI_HTTP_EXTRA_HEADERS"),
+    key("restapi.http_extra_headers", Mapping, "", "Headers that are added to responses, except empty ones and error pages.").env("PATRONI_RESTAPI_HTTP_EXTRA_HEADERS"),
     key("restapi.https_extra_headers", Mapping, "", "Headers that are added with TLS.").env("PATRONI_RESTAPI_HTTPS_EXTRA_HEADERS"),
     key("restapi.handshake_timeout", Number(0), "", "Ignored. The agent allows 10 s for a TLS handshake."),
     key("restapi.request_timeout", Number(0), "", "Ignored. The agent has its own limits for slow requests."),

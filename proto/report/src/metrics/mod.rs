@@ -332,7 +332,7 @@ fn own_part(page: &mut Page, published: &Published, now: MonoTime) {
     );
     page.flag(
         "garden_agent_held_back",
-        "1 while this leader fails the checks for the primary because recovered WAL has not reached the standbys, or because it can neither renew its lease nor commit.",
+        "1 while this leader fails the checks for the primary because recovered WAL has not reached the standbys, or because its data is unusable or outdated.",
         published.unready.is_some(),
     );
     page.flag(

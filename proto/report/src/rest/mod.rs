@@ -80,7 +80,7 @@ pub struct Published {
     #[serde(default)]
     pub writable: bool,
     /// Why checks for the primary return 503 although this member holds the lock: WAL recovered after a crash has not
-    /// reached a quorum yet (S9), or the leader can neither renew its lease nor commit.
+    /// reached a quorum yet (S9), or the leader's data is unusable or outdated.
     #[serde(rename = "hold_back")]
     pub unready: Option<String>,
     /// See [`Standing::unfit_for_reads`].
