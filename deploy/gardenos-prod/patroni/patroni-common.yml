@@ -94,7 +94,10 @@ postgresql:
     - checkpoint: fast
   pg_hba:
     - local all postgres peer
-    - local all all scram-sha-256
+    # pg_cron logs in as the owner of each job, and has no passwords. Only the server's own system user can open the
+    # socket, and the rule above already makes that user a superuser. dblink and postgres_fdw refuse ordinary roles a
+    # connection that needs no password.
+    - local all all trust
     # samenet matches the container networks, from which all clients connect: HAProxy, the other nodes, and the host
     # through the published ports.
     - hostssl replication replicator samenet scram-sha-256
@@ -105,6 +108,7 @@ postgresql:
     - host all all all reject
   parameters:
     unix_socket_directories: /var/run/postgresql
+    unix_socket_permissions: "0700"
     password_encryption: scram-sha-256
     ssl: "on"
     ssl_cert_file: /etc/gardenos/certs/server.crt
@@ -115,8 +119,10 @@ postgresql:
     # Realtime decodes changes with wal2json. PostgreSQL allows only the listed plugins since 14.24, 15.19, 16.15, 17.11
     # and 18.6. With an earlier release, the agent skips this setting and logs a warning.
     output_plugin_libraries: pgoutput, test_decoding, wal2json
-    # Background workers need no password, unlike connections.
-    cron.use_background_workers: "on"
+    # Jobs use connections, because a background worker cannot run a transaction block. They take these from the 20 that
+    # HAProxy leaves free.
+    cron.host: /var/run/postgresql
+    cron.max_running_jobs: 5
     # SSDs.
     random_page_cost: 1.1
     effective_io_concurrency: 200
