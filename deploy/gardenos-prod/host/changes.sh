@@ -3,10 +3,7 @@
 # shellcheck disable=SC2153,SC2154 # from the other files that `deploy` sources
 
 database_changes() {
-    local database
-    while IFS= read -r database <&5; do
-        queries jobs extensions changes | old_facts "$database"
-    done 5< <(old_databases)
+    in_old_databases jobs extensions failing changes
     old_admin "select format('the database %I has the locale %s; the stack''s en_US.UTF-8 can change the sort order', datname, datcollate)
         from pg_database where not datistemplate and datcollate !~* '^en_US.utf-?8'"
     old_settings other-settings
@@ -62,7 +59,19 @@ service_changes() {
     [ "$OLD_FILES" != none ] || echo "uploaded files are not copied (--old-files none)"
 }
 
-# list_changes: works on a copy of the settings, as the step `settings` will leave them.
+# check_new_users: only an operator who has read the list may continue if sign-ups would fail. A rehearsal tries one.
+check_new_users() {
+    local found
+    case $ASK,$MODE in yes,* | *,rehearse | *,dry-run) return ;; esac
+    found=$(in_old_databases jobs extensions failing sign-ups) || die "cannot read the triggers on Auth's tables"
+    found=$(grep -vxFf <(cat "$here/../accepted-differences" "$stack/accepted-differences" 2>/dev/null) <<<"$found" | sed -n 's/^./    &/p') || true
+    [ -z "$found" ] || die "sign-ups would fail after the move, because these triggers use an extension that is left out:
+$found
+Change their functions or disable them in the old database. To continue regardless, run this on a terminal without --yes,
+or add those lines, without indentation, to deploy/gardenos-prod/accepted-differences in your clone"
+}
+
+# list_changes: fails if the move must not continue. It works on a copy of the settings, as the step `settings` will leave them.
 list_changes() {
     local installed=$settings
     local settings=$received/preview
@@ -81,4 +90,6 @@ list_changes() {
             service_changes
         fi
     } | sed 's/^/    - /'
+    check_dependents
+    check_new_users
 }

@@ -4,8 +4,12 @@
         prints the SQL for the privileges that a dump cannot restore
     compare.py settings OLD EMPTY
         prints the SQL that gives the new server the old one's settings
-    compare.py report OLD EMPTY RESTORED NEW ACCEPTED locked|live
-        prints each intended difference, and exits with 1 if there is any other difference
+    compare.py recomputed OLD NEW ACCEPTED
+        prints the database and the name of each generated column that differs, each followed by a null byte
+    compare.py report OLD EMPTY RESTORED NEW ACCEPTED locked|live ROUTINE
+        prints the intended differences, writes the routine ones to that file, and exits with 1 if there is any other
+    compare.py kept NEW LAST ACCEPTED DATABASE MODE
+        exits with 1 unless LAST has all that NEW had. DATABASE is the one of Supabase's services, or empty without them
 
 EMPTY describes the new server before the restore, RESTORED after it, and NEW after the stack has added its own objects.
 ACCEPTED is an optional file with the names of differences that the operator accepts. `live` means that clients could
@@ -23,8 +27,11 @@ import sys
 from collections.abc import Iterator
 from typing import NamedTuple
 
-# The reasons that can affect an application begin with these words, and are printed first.
-LOSSES = ("omitted by", "not moved", "webhooks", "settings that", "privileges on", "the stack's locale", "unlogged")
+# The reasons that cannot affect an application, or that every move has, begin with these words.
+ROUTINE = ("added for", "roles that get", "attributes of", "other built-in", "the new version of", "ALL includes", "PostgreSQL prints")
+# Supabase's services migrate these schemas when they start, and delete what has expired. Only USERS_AND_FILES must keep their rows.
+SERVICE_SCHEMAS = re.compile(r'(?:schema |(?<![.\w"])(?=\w+\.))(?:auth|storage|_?realtime)\b')
+USERS_AND_FILES = {f"table {name}" for name in ("auth.users", "auth.identities", "auth.mfa_factors", "storage.buckets", "storage.objects")}
 
 
 class Key(NamedTuple):
@@ -51,6 +58,8 @@ class Fact:
     needs: str = dataclasses.field(default="", compare=False)
     # The object as GRANT names it.
     target: str = dataclasses.field(default="", compare=False)
+    # The number of rows, including those that the checksum leaves out.
+    total: int = dataclasses.field(default=0, compare=False)
 
 
 def portable(text: str) -> str:
@@ -128,8 +137,8 @@ class Comparison:
             return self.intended(extension)
         if self.old.get(extension, Fact()).needs:
             return "omitted by --leave-out", str(extension)
-        if fact.needs:
-            return "omitted by --leave-out", re.sub(r"(view|foreign table) column (.*)\..*", r"\1 \2", name)
+        if self.old.get(key.whole(), fact).needs:
+            return "omitted by --leave-out", re.sub(r"(view|table|type) column (.*)\..*", r"\1 \2", name)
         if fact.part_of and not (in_both and fact.target):
             if old and fact.target:
                 return "privileges on objects that the new version does not have", str(key)
@@ -155,7 +164,7 @@ class Comparison:
     def added(self, key: Key) -> bool:
         """Whether the stack has added something, without replacing anything of the old server."""
         old, new = self.old.get(key), self.new.get(key)
-        if not new or key.aspect in ("rows", "position"):
+        if not new or key.aspect in ("rows", "values", "position") or self.widens_access(key):
             return False
         if old:
             more = bool(old.target) and set(old.value.split(",")) < set(new.value.split(","))
@@ -164,11 +173,17 @@ class Comparison:
         builtin = key.aspect == "privileges of rewinder" or key.object == "schema public" and key.whole() not in self.old
         return builtin or key not in self.restored or self.empty.get(key) == new
 
+    def widens_access(self, key: Key) -> bool:
+        """Whether this is a privilege of one of the application's roles, on its objects or on those that it will create."""
+        role = "role " + key.aspect.removeprefix("privileges of ")
+        own_role = role == "role public" or Key("", role, "") in self.old and not self.stack_logs_in_as(role)
+        return own_role and (key.whole() in self.old or key.object.startswith("default acl "))
+
     def of_roles(self, key: Key) -> tuple[str, str] | None:
         old, new = self.old.get(key), self.new.get(key)
         if re.fullmatch(r"setting (app\.settings\.jwt\w+|pgrst\.jwt_secret|\w+_preload_libraries)", key.aspect):
             libraries = " (in Supabase, this loads safeupdate)" if key[1:] == ("role authenticator", "setting session_preload_libraries") else ""
-            return "settings that the stack replaces or omits", f"{key}{libraries}"
+            return "settings that the stack replaces or omits" if old else "added for the stack", f"{key}{libraries}"
         if not self.stack_logs_in_as(key.object):
             return None
         if key.aspect == "password":
@@ -209,31 +224,67 @@ def summary(same: dict[Key, Fact]) -> str:
             f"{aspects['privileges']} grants, {kinds['policy']} policies, {kinds['publication']} publications of {aspects['table']} tables")
 
 
-def report(comparison: Comparison, accepted_file: pathlib.Path, locked: bool) -> bool:
+def lines_of(path: str) -> list[str]:
+    file = pathlib.Path(path)
+    return file.read_text(encoding="utf-8").splitlines() if file.exists() else []
+
+
+def stop_at(defects: list[Key], old: dict[Key, Fact], new: dict[Key, Fact], problem: str, accepted_file: str) -> None:
+    if defects:
+        lines = (f"    {key}\n        old: {shown(key, old.get(key))}\n        new: {shown(key, new.get(key))}" for key in defects)
+        advice = f"To accept a difference, add its first line, without indentation, to {accepted_file}"
+        sys.exit("\n".join([f"error: {problem}:", *lines, advice]))
+
+
+def recomputed(old: dict[Key, Fact], new: dict[Key, Fact], accepted: list[str]) -> Iterator[str]:
+    for key, fact in old.items():
+        if key.aspect == "values" and new.get(key, fact) != fact and str(key) not in accepted:
+            yield f"{key.database}\0{key.object.removeprefix('table column ')}\0"
+
+
+def report(comparison: Comparison, accepted_file: str, old_is: str, routine_file: str) -> None:
     old, new = comparison.old, comparison.new
-    accepted = accepted_file.read_text(encoding="utf-8").splitlines() if accepted_file.exists() else []
+    accepted = lines_of(accepted_file)
     reasons: dict[str, set[str]] = collections.defaultdict(set)
     defects = []
     for key in sorted(old.keys() | new.keys()):
-        if old.get(key) == new.get(key) or key.aspect == "position" and not locked:
+        if old.get(key) == new.get(key) or key.aspect == "position" and old_is != "locked":
             continue
         if found := comparison.intended(key):
             reasons[found[0]].add(found[1])
         elif str(key) in accepted:
             reasons[f"accepted in {accepted_file}"].add(str(key))
         else:
-            defects.append(f"    {key}\n        old: {shown(key, old.get(key))}\n        new: {shown(key, new.get(key))}")
-            plain = key._replace(aspect="plain columns")
-            if key.aspect == "rows" and plain in old and old[plain] == new.get(plain):
-                defects[-1] += "\n        only generated columns differ: a restore computes them again, and a function of theirs may have changed"
-    for reason, lines in sorted(reasons.items(), key=lambda item: (not item[0].startswith(LOSSES), item[0])):
-        print(f"    intended difference: {reason}", *sorted(lines), sep="\n        ", flush=True)
-    if defects:
-        print(f"error: the copy has {len(defects)} unintended differences:", *defects, sep="\n", file=sys.stderr)
-        print(f"To accept a difference, add its first line, without indentation, to {accepted_file}", file=sys.stderr)
-        return False
+            defects.append(key)
+    with open(routine_file, "w", encoding="utf-8") as routine:
+        for reason, lines in sorted(reasons.items()):
+            file = routine if reason.startswith(ROUTINE) else sys.stdout
+            print(f"    intended difference: {reason}", *sorted(lines), sep="\n        ", file=file, flush=True)
+    stop_at(defects, old, new, f"the copy has {len(defects)} unintended differences", accepted_file)
+    print(f"    the stack's own roles and objects, and other routine differences, are listed in {routine_file}")
     print("    otherwise identical:", summary({key: fact for key, fact in old.items() if new.get(key) == fact}))
-    return True
+
+
+def is_kept(key: Key, before: Fact | None, after: Fact | None, services: str, mode: str) -> bool:
+    """New rows are no loss: the application's event triggers can write when the verification creates a table."""
+    no_fewer = bool(before and after and after.total >= before.total)
+    if key.database == services and SERVICE_SCHEMAS.search(f"{key.object} {key.aspect}") and not key.object.startswith("policy "):
+        return no_fewer or key.aspect != "rows" or key.object not in USERS_AND_FILES
+    if before and after and key.aspect == "position":
+        return before == after or int(after.value.split()[0]) > int(before.value.split()[0]) or after.value == before.value.replace("false", "true")
+    # In a rehearsal, the smoke test fires the application's triggers, and they can update any row.
+    if key.aspect in ("rows", "values") and key.database == services and mode == "rehearse":
+        return no_fewer
+    return before == after
+
+
+def kept(before: dict[Key, Fact], after: dict[Key, Fact], accepted_file: str, services: str, mode: str) -> None:
+    accepted = lines_of(accepted_file)
+    keys = before.keys() | {key for key in after if key.whole() in before and key.database}
+    defects = [key for key in sorted(keys) if not is_kept(key, before.get(key), after.get(key), services, mode) and str(key) not in accepted]
+    stop_at(defects, before, after, "the copy has changed since it was compared with the old database", accepted_file)
+    tables = [fact.total for key, fact in before.items() if key.aspect == "rows" and after.get(key) == fact]
+    print(f"    nothing was lost since the copy was made: {len(tables)} tables have the same {sum(tables)} rows")
 
 
 def main(command: str, *arguments: str) -> None:
@@ -241,8 +292,12 @@ def main(command: str, *arguments: str) -> None:
         print(*repairs(read(arguments[0]), read(arguments[1]), arguments[2]), sep="\n")
     elif command == "settings":
         print(*settings(read(arguments[0]), read(arguments[1])), sep="\n")
-    elif not report(Comparison(*map(read, arguments[:4])), pathlib.Path(arguments[4]), arguments[5] == "locked"):
-        sys.exit(1)
+    elif command == "recomputed":
+        print(*recomputed(read(arguments[0]), read(arguments[1]), lines_of(arguments[2])), sep="", end="")
+    elif command == "kept":
+        kept(read(arguments[0]), read(arguments[1]), *arguments[2:])
+    else:
+        report(Comparison(*map(read, arguments[:4])), *arguments[4:])
 
 
 if __name__ == "__main__":

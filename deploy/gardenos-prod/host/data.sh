@@ -21,9 +21,9 @@ queries() {
     for name in "$@"; do cat "$(dirname "${BASH_SOURCE[0]}")/sql/$name.sql"; done
 }
 
-# old_facts DATABASE, new_facts CONTAINER DATABASE: run the queries on standard input.
-old_facts() { old_options="$old_options $text_options" old psql -XAtq -v ON_ERROR_STOP=1 -v "leave_out=${LEAVE_OUT:-}" -d "$1" -f -; }
-new_facts() { quiet="$quiet $text_options" target_script "$1" "$2" -v leave_out=; }
+# old_facts DATABASE [OPTIONS], new_facts CONTAINER DATABASE [OPTIONS]: run the queries on standard input.
+old_facts() { old_options="$old_options $text_options" old psql -XAtq -v ON_ERROR_STOP=1 -v "leave_out=${LEAVE_OUT:-}" -d "$1" "${@:2}" -f -; }
+new_facts() { quiet="$quiet $text_options" target_script "$1" "$2" -v leave_out= "${@:3}"; }
 
 # old_settings NAME: runs that query after settings.sql. text_options would hide the server's values, and so might the
 # settings of an application's database.
@@ -39,22 +39,35 @@ new_globals() {
     queries settings moved-settings | target_script "$1" postgres
 }
 
-# all_new_facts CONTAINER DIRECTORY [contents]: the definitions, and optionally the rows, of the restored databases.
+# all_new_facts CONTAINER DIRECTORY [contents [OPTIONS]]: the definitions, and optionally the rows, of the restored databases.
 all_new_facts() {
     local database
     new_globals "$1"
     while IFS= read -r database <&5; do
-        queries extensions definitions "${@:3}" | new_facts "$1" "$database"
+        queries extensions definitions "${@:3:1}" | new_facts "$1" "$database" "${@:4}"
     done 5<"$2/databases"
+}
+
+# in_old_databases NAME...: runs these queries in each database that is moved.
+in_old_databases() {
+    local database databases
+    databases=$(old_databases) || return
+    while IFS= read -r database <&5; do
+        [ -z "$database" ] || queries "$@" | old_facts "$database" || return
+    done 5<<<"$databases"
 }
 
 # all_old_facts [contents]
 all_old_facts() {
-    local database
     old_globals
-    while IFS= read -r database <&5; do
-        queries extensions definitions "$@" | old_facts "$database"
-    done 5< <(old_databases)
+    in_old_databases extensions definitions "$@"
+}
+
+# check_dependents: fails if --leave-out would take away data, or something that protects it.
+check_dependents() {
+    local found
+    found=$(in_old_databases extensions refusals) || die "cannot read what depends on the extensions of --leave-out"
+    [ -z "$found" ] || die "$found"$'\n'"Change or drop each of these objects in the old database, or add the extension to the image (docs/gardenos/move.md)"
 }
 
 # ---- dump ------------------------------------------------------------------------------------------------
@@ -76,6 +89,7 @@ dump_database() {
 # dump_old DIRECTORY: dumps all databases and roles. The directory appears only when it is complete.
 dump_old() {
     local dir=$1 new=$1.new n=0 database
+    check_dependents
     rm -rf "$new"
     mkdir -p "$new"
     old pg_dumpall --roles-only </dev/null >"$new/roles.sql"
@@ -84,7 +98,7 @@ dump_old() {
     while IFS= read -r database <&3; do
         n=$((n + 1))
         dump_database "$database" "$new/$n.dump" >>"$new/facts"
-        docker run -i --rm --network none --entrypoint pg_restore "$image" --list --create <"$new/$n.dump" >"$new/$n.list"
+        docker run -i --rm --network none --entrypoint pg_restore "$image" --list --create --verbose <"$new/$n.dump" >"$new/$n.list"
         grep -q '^;     Dumped from database version' "$new/$n.list" || die "the dump of $database has no table of contents"
         queries extensions entries | old_facts "$database" >"$new/$n.without"
         say "dumped $database to $n.dump: $(du -h "$new/$n.dump" | cut -f 1), $(grep -c '^[0-9]' "$new/$n.list") entries"
@@ -122,18 +136,21 @@ restore_roles() {
         sed "s/^/    cannot log in before it gets a new password (its old one is MD5): /"
 }
 
-# wanted FILE: filters a restore list on standard input, removing the entries in FILE and the pg_cron jobs. Jobs run as
-# soon as they are restored, so start_jobs restores them after the cutover.
+# wanted FILE: filters a restore list on standard input, removing the entries in FILE, their comments, privileges and data,
+# and the pg_cron jobs. Jobs run as soon as they are restored, so start_jobs restores them after the cutover.
 wanted() {
     awk -v file="$1" '
         BEGIN { while ((getline line < file) > 0) without[line] = 1 }
-        { entry = $0; sub(/^[0-9]+; [0-9]+ [0-9]+ /, "", entry); sub(/ [^ ]*$/, "", entry) }
-        entry in without || entry ~ /^(TABLE DATA|SEQUENCE SET) cron / { next }
-        { print }'
+        /^;\tdepends on:/ && attached { for (i = 4; i <= NF; i++) if ($i in omitted) lines[n] = "" }
+        !/^[0-9]+; / { next }
+        { entry = $0; sub(/^[0-9]+; [0-9]+ [0-9]+ /, "", entry); sub(/ [^ ]*$/, "", entry); attached = $2 == 0; lines[++n] = $0 }
+        ($2 " " $3) in without { omitted[$1 + 0] = 1 }
+        ($1 + 0) in omitted || entry in without || entry ~ /^(TABLE DATA|SEQUENCE SET) cron / { lines[n] = "" }
+        END { for (i = 1; i <= n; i++) if (lines[i] != "") print lines[i] }'
 }
 
 # has_cron FILE: whether pg_cron is restored from this dump.
-has_cron() { grep -q ' EXTENSION - pg_cron ' "$1.list" && ! grep -qx 'EXTENSION - pg_cron' "$1.without"; }
+has_cron() { wanted "$1.without" <"$1.list" | grep ' EXTENSION - pg_cron ' >/dev/null; }
 
 # properties CONTAINER DATABASE FILE: restores the owner, settings and privileges of a database that already existed.
 properties() {
@@ -179,9 +196,12 @@ restore_database() {
     [ -z "$there" ] || properties "$container" "$database" "$file"
     refresh_views "$container" "$database" "$file"
     queries extensions definitions | new_facts "$container" "$database" |
-        python3 "$stack/host/compare.py" repairs "${file%/*}/facts" /dev/stdin "$database" | target_script "$container" "$database"
+        python3 "$stack/host/compare.py" repairs "${file%/*}/facts" /dev/stdin "$database" | quiet="$quiet $no_triggers" target_script "$container" "$database"
     say "restored $database"
 }
+
+# The application's event triggers must not write to the copy.
+no_triggers='-c session_replication_role=replica'
 
 # complete_database CONTAINER DATABASE DIRECTORY: adds what the stack needs and the old database lacked. Supabase's
 # webhooks are triggers that call pg_net; without it, they would make every write to their tables fail.
@@ -195,7 +215,7 @@ select format('alter table %s disable trigger %I', tgrelid::regclass, tgname) fr
     where tgfoid = to_regproc('supabase_functions.http_request') and not exists (select from pg_extension where extname = 'pg_net') \gexec
 analyze;
 SQL
-    } | target_script "$1" "$2" -v "database=$2" -v "old_roles=$(sed -n 's/^CREATE ROLE \([a-z_]*\);$/\1/p' "$3/roles.sql" | paste -sd ,)"
+    } | quiet="$quiet $no_triggers" target_script "$1" "$2" -v "database=$2" -v "old_roles=$(sed -n 's/^CREATE ROLE \([a-z_]*\);$/\1/p' "$3/roles.sql" | paste -sd ,)"
 }
 
 # start_jobs CONTAINER DIRECTORY: restores the pg_cron jobs, which starts them.
@@ -227,10 +247,23 @@ restore_all() {
     while IFS= read -r database <&4; do complete_database "$container" "$database" "$dir"; done 4<"$dir/databases"
 }
 
+# show_recomputed CONTAINER DIRECTORY: prints an old and a new value of each generated column that differs.
+show_recomputed() {
+    local database column options
+    python3 "$stack/host/compare.py" recomputed "$2"/facts{,.new} "$stack/accepted-differences" | while IFS= read -rd '' database && IFS= read -rd '' column; do
+        options=(-F $'\t' -P null=null -v FETCH_COUNT=10000 -v "column=$column")
+        LC_ALL=C join -t $'\t' <(queries values | old_facts "$database" "${options[@]}") <(queries values | new_facts "$1" "$database" "${options[@]}") |
+            name="$database: $column" awk -F '\t' '$2 != $3 && !found++ {
+                printf "    %s is computed again, and its function has changed: for example, %.200s becomes %.200s\n", ENVIRON["name"], $2, $3 }'
+    done
+}
+
 # compare_all CONTAINER DIRECTORY locked|live: prints the intended differences, and fails if there are others.
 compare_all() {
     all_new_facts "$1" "$2" contents >"$2/facts.new"
-    python3 "$stack/host/compare.py" report "$2"/facts{,.empty,.restored,.new} "$stack/accepted-differences" "$3"
+    target_sql "$1" postgres 'select txid_current()' >"$2/compared-at"
+    show_recomputed "$1" "$2" >&2
+    python3 "$stack/host/compare.py" report "$2"/facts{,.empty,.restored,.new} "$stack/accepted-differences" "$3" "$2/differences"
 }
 
 # ---- steps ---------------------------------------------------------------------------------------------------
@@ -286,8 +319,17 @@ step_restore() {
     compare_all "$name" "$var/final" "$old_is"
 }
 
+# The services' migrations, the smoke test and the switchover have all run since the step `restore` compared the copy.
+step_compare() {
+    local name services=''
+    name=$(leader_container) || die "the cluster has no leader"
+    [ "$WITHOUT_SUPABASE" = yes ] || services=$(setting_or POSTGRES_DB postgres)
+    all_new_facts "$name" "$var/final" contents -v "before=$(<"$var/final/compared-at")" >"$var/final/facts.last"
+    python3 "$stack/host/compare.py" kept "$var"/final/facts.{new,last} "$stack/accepted-differences" "$services" "$MODE"
+}
+
 # unchanged: succeeds if the old database still has the restored definitions and rows.
 unchanged() { cmp -s "$var/final/facts" <(all_old_facts contents); }
 
 # same_definitions: succeeds if the old database still has the definitions that the step `backup` has tried.
-same_definitions() { cmp -s <(grep -svE '"aspect": "(rows|position|content)"' "$var/backup/facts") <(all_old_facts); }
+same_definitions() { cmp -s <(grep -svE '"aspect": "(rows|values|position|content)"' "$var/backup/facts") <(all_old_facts); }

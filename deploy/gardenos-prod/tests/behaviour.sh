@@ -1,12 +1,13 @@
 # shellcheck shell=bash
-# Tests that a move keeps what a dump does not protect: the rows of unlogged tables, and the server's settings. Uses the
-# local servers of data.sh. Sourced by deploy/gardenos-prod/test.
+# Tests that a move keeps what a dump does not protect, and says what it cannot keep. Uses the local servers of data.sh.
+# Sourced by deploy/gardenos-prod/test.
 # shellcheck disable=SC2154 # project, work and stack are set by the test
 
 behaviour_checks() {
     local check
     chmod 711 "$work"
-    for check in unlogged_rows_survive upgrade_keeps_unlogged results_stay_the_same; do
+    for check in unlogged_rows_survive upgrade_keeps_unlogged results_stay_the_same dependents_are_omitted protections_are_not_omitted \
+        one_column_is_accepted failing_sign_ups_stop_the_move privileges_stay_the_same routine_is_not_shown later_losses_are_found; do
         # `|| die` would disable `set -e` inside the function.
         between_servers "$check" &
         wait $! || die "$check has failed"
@@ -36,8 +37,9 @@ between_servers() {
     # shellcheck source=deploy/gardenos-prod/host/changes.sh
     source "$project/deploy/gardenos-prod/host/changes.sh"
     old() { as_postgres old env "PGOPTIONS=$old_options" "$@"; }
-    LEAVE_OUT='' image=none var=$work/var stack=$files settings=$work/settings
-    mkdir "$var"
+    LEAVE_OUT='' image=none var=$work/var stack=$work/stack settings=$work/settings
+    mkdir "$var" "$stack"
+    ln -s "$files/host" "$files/postgres" "$files/scripts" "$stack"
     : >"$settings"
     "$1"
     end_servers
@@ -133,4 +135,204 @@ END
     as_postgres old pg_ctl -D "$work/old/data" -w -s -l "$work/old/log" restart 9>&-
     ! unchanged 2>/dev/null || die "a copy with the earlier time zone would be used"
     echo "    the time zone and other settings of the old server give the same results after the move"
+}
+
+# fails_with TEXT COMMAND...: leaves the output in $work/failure.log. As a job, the command runs under `set -e`.
+fails_with() {
+    "${@:2}" >"$work/failure.log" 2>&1 &
+    ! wait $! || die "${*:2} succeeds, and should say: $1"
+    grep -qF -- "$1" "$work/failure.log" || die "'$1' is missing from: $(<"$work/failure.log")"
+}
+
+# The extension that is left out has a type, a table with data and a function, like pgmq.
+with_queue_left_out() {
+    LEAVE_OUT=tcn
+    in_old postgres "create extension tcn; create schema queue; create type queue.message as (id int, body text); create table queue.items(id serial primary key);
+        create function queue.send(text) returns int language sql immutable as 'select 1';
+        alter extension tcn add schema queue; alter extension tcn add type queue.message; alter extension tcn add table queue.items;
+        alter extension tcn add sequence queue.items_id_seq; alter extension tcn add function queue.send; insert into queue.items default values"
+}
+
+list_only_databases() {
+    here=$work/clone/host received=$work
+    mkdir -p "$here"
+    # shellcheck disable=SC2317 # list_changes calls these functions
+    {
+        copy_service_settings() { :; }
+        public_ports() { :; }
+        read_old_services() { :; }
+        address_changes() { :; }
+    }
+    WITHOUT_SUPABASE=yes list_changes
+}
+
+dependents_are_omitted() {
+    local name
+    with_queue_left_out
+    in_old postgres "create role reader; create table mails(id int primary key, body text); insert into mails values (1, 'a');
+        create function next_mail() returns setof queue.message language sql as 'select 1, null';
+        comment on function next_mail is 'omitted'; grant execute on function next_mail to reader;
+        create function next_mail(int) returns int language sql as 'select 1'; comment on function next_mail(int) is 'kept';
+        create function \"Send it\"(t text) returns int language sql immutable return queue.send(t);
+        create index by_queue on mails(\"Send it\"(body)); comment on index by_queue is 'omitted';
+        create materialized view sent as select \"Send it\"(body) as n from mails; create unique index on sent(n); grant select (n) on sent to reader;
+        create view last_sent as table sent; create trigger t instead of insert on last_sent for each row execute function triggered_change_notification();
+        create type envelope as (m queue.message); create domain letters as envelope[];
+        create function queue.own() returns int language sql as 'select 1';
+        alter table queue.items enable row level security; create policy own on queue.items using (true); create publication items for table queue.items, mails"
+    ASK=no MODE=deploy list_only_databases >"$work/changes.log"
+    move
+    for name in 'function public.next_mail()' 'function public."Send it"(' 'index public.by_queue' 'materialized view public.sent' 'view public.last_sent' \
+        'type public.envelope' 'type public.letters' 'function queue.own()'; do
+        grep -F "$name" "$work/changes.log" | grep -q 'is omitted, because it needs tcn' || die "the list of changes does not name the $name"
+        grep -qF "$name" "$work/compare.log" || die "the comparison does not name the $name"
+    done
+    [ "$(in_new postgres "select next_mail(1), obj_description('next_mail'::regproc), body from mails")" = '1|kept|a' ] || die "more than the dependents is omitted"
+    echo "    the dependents of an omitted extension are omitted and named"
+}
+
+protections_are_not_omitted() {
+    local name
+    with_queue_left_out
+    in_old postgres "create function allowed(t text) returns bool language sql immutable return queue.send(t) = 1;
+        create table mails(body text constraint sendable check (allowed(body)), ticket int default queue.send(''), copy queue.message);
+        create policy narrow on mails as restrictive using (allowed(body)); create unique index once on mails(queue.send(body));
+        create trigger guard after insert on mails for each row execute function triggered_change_notification();
+        create domain body as text constraint short check (allowed(value)); create table queue.own(n int)"
+    ASK=yes MODE=deploy fails_with 'Change or drop' list_only_databases
+    for name in 'policy narrow on public.mails' 'constraint sendable on public.mails' 'default value for public.mails.ticket' 'column public.mails.copy' \
+        'index public.once' 'trigger guard on public.mails' 'constraint short on public.body' 'table queue.own'; do
+        grep -qF "$name needs tcn" "$work/failure.log" || die "the check does not refuse the $name: $(<"$work/failure.log")"
+    done
+    fails_with 'policy narrow' move
+    echo "    what holds or protects data is not omitted with an extension"
+}
+
+one_column_is_accepted() {
+    local accepted=$stack/accepted-differences
+    in_old postgres "create function code(n int) returns text language sql immutable return 'A-' || n;
+        create table invoices(n int, note text, code text generated always as (code(n)) stored, twice int generated always as (2 * n) stored);
+        create table \"Old notes\"(n int, \"a.b\" text generated always as (nullif(code(n), 'A-7')) stored) partition by list (n);
+        create table \"Part one\" partition of \"Old notes\" default;
+        insert into invoices select generate_series(1, 3000); insert into \"Old notes\" values (7);
+        create or replace function code(n int) returns text language sql immutable return case when n in (7, 2999) then 'B-' else 'A-' end || n;
+        delete from invoices where n = 7"
+    fails_with '"A-2999" becomes "B-2999"' move
+    grep -q '"Part one"."a.b" .* null becomes "B-7"' "$work/failure.log" || die "no value of the second column is shown: $(<"$work/failure.log")"
+    sed -n 's/^    \(.*: values\)$/\1/p' "$work/failure.log" >"$accepted"
+    [ "$(wc -l <"$accepted")" = 2 ] || die "not exactly the two columns differ: $(<"$accepted")"
+    compare_all new "$var/final" locked >/dev/null
+    in_new postgres "update invoices set note = 'damaged' where n = 1"
+    fails_with 'table public.invoices: rows' compare_all new "$var/final" locked
+    ln -s final "$var/backup"
+    same_definitions || die "the step backup would be repeated"
+    echo "    a generated column is shown with both values, and accepted without its table"
+}
+
+failing_sign_ups_stop_the_move() {
+    local name ASK=no MODE=deploy
+    with_queue_left_out
+    in_old postgres "create schema auth; create table auth.users(id int); create table profiles(id int);
+        create function direct() returns trigger language plpgsql as 'begin perform queue.send(null); return new; end';
+        create function helper() returns int language plpgsql as 'begin return queue.send(null); end';
+        create function indirect() returns trigger language plpgsql as 'begin perform public.helper(); return new; end';
+        create function profile() returns trigger language plpgsql as 'begin insert into public.profiles values (new.id); return new; end';
+        create function harmless() returns trigger language plpgsql as \$\$begin
+            -- perform queue.send(null);
+            perform from public.profiles; update public.profiles set id = id; return new; end\$\$;
+        create trigger announce after insert on profiles for each row execute function direct();
+        create trigger farewell after delete on auth.users for each row execute function direct();
+        create trigger harmless after insert on auth.users for each row execute function harmless()"
+    list_only_databases >/dev/null
+    for name in direct indirect profile; do
+        in_old postgres "create trigger $name after insert on auth.users for each row execute function $name()"
+        fails_with "    postgres: trigger $name on auth.users" list_only_databases
+        ASK=yes list_only_databases >"$work/changes.log"
+        grep -q "SIGN-UPS FAIL, because the trigger $name " "$work/changes.log" || die "the operator is asked without being told of $name"
+        MODE=rehearse list_only_databases >/dev/null
+        if [ "$name" = direct ]; then
+            in_old postgres 'alter table auth.users disable trigger direct'
+        else
+            sed -n 's/^    \(postgres: \)/\1/p' "$work/failure.log" >>"$work/clone/accepted-differences"
+        fi
+        list_only_databases >/dev/null
+    done
+    echo "    --yes does not continue if sign-ups would fail"
+}
+
+privileges_stay_the_same() {
+    local database before query="create table later(n serial); create function later() returns int language sql as 'select 1';
+        select distinct name, grantee::regrole::text, privilege_type, is_grantable from (
+            select relname::text, relacl from pg_class where relnamespace = 'public'::regnamespace
+            union all select attname, attacl from pg_attribute where attrelid = 'notes'::regclass
+            union all select proname, proacl from pg_proc where pronamespace = 'public'::regnamespace
+            union all select nspname, nspacl from pg_namespace where nspname = 'public'
+            union all select concat_ws(' ', defaclrole::regrole, defaclnamespace::regnamespace, defaclobjtype), defaclacl from pg_default_acl
+        ) lists(name, acl), aclexplode(acl) order by 1, 2, 3"
+    in_old postgres 'create role anon; create role authenticated; create role service_role; create role supabase_admin superuser'
+    in_old postgres 'create database closed'
+    in_old postgres 'create database partly'
+    # As in Supabase, with one table that its owner has closed.
+    in_old postgres "grant usage on schema public to anon, authenticated, service_role;
+        alter default privileges for role postgres, supabase_admin in schema public grant all on tables to postgres, anon, authenticated, service_role;
+        alter default privileges for role postgres, supabase_admin in schema public grant all on sequences to anon, authenticated, service_role;
+        alter default privileges for role postgres, supabase_admin in schema public grant all on functions to anon, authenticated, service_role;
+        create table notes(id serial); create table salaries(); revoke all on salaries from anon, authenticated"
+    in_old closed 'revoke all on schema public from public; alter default privileges revoke execute on functions from public; create table notes(id serial)'
+    in_old partly 'create table notes(id serial); grant select (id) on notes to anon; alter default privileges grant select on tables to authenticated with grant option'
+    move
+    for database in postgres closed partly; do
+        # As if each were the database of Supabase's services.
+        echo "POSTGRES_DB=$database" >"$settings"
+        complete_database new "$database" "$var/final"
+    done
+    compare_all new "$var/final" locked >/dev/null
+    for database in postgres closed partly; do
+        before=$(in_old "$database" "begin; $query; rollback")
+        [ "$before" = "$(in_new "$database" "begin; $query; rollback")" ] || die "the privileges in $database differ: $(diff - <(in_new "$database" "$query") <<<"$before")"
+    done
+    in_new closed 'grant select on notes to anon; grant usage on schema public to authenticated; alter default privileges in schema public grant all on tables to anon'
+    fails_with 'the copy has 3 unintended differences' compare_all new "$var/final" locked
+    echo "    grants and default privileges are exactly the old ones"
+}
+
+routine_is_not_shown() {
+    in_old postgres 'create table notes(); create unlogged table cache()'
+    move
+    [ "$(grep -v 'routine differences\|identical\|locale' "$work/compare.log" | grep -cv 'unlogged\|public.cache')" = 0 ] || die "routine differences are shown: $(<"$work/compare.log")"
+    grep -qx ' *role supabase_auth_admin' "$var/final/differences" || die "the routine differences are not recorded"
+}
+
+later_losses_are_found() {
+    local name WITHOUT_SUPABASE=no MODE=deploy
+    local -A damage=(
+        ['table public.carts: rows']='truncate carts'
+        ['table public.notes: rows']='update notes set n = 0 where n = 1'
+        ['table public.storage: rows']='delete from storage where n = 1; insert into storage values (3), (4)'
+        ['sequence public.tickets: position']='alter sequence tickets restart'
+        ['table auth.users: rows']='delete from auth.users where n = 1'
+        ['policy own on auth.users']='drop policy own on auth.users'
+        ['table public.notes: privileges of anon']='grant select on notes to anon'
+    )
+    # shellcheck disable=SC2317 # the steps call it
+    leader_container() { echo new; }
+    in_old postgres "create schema auth; create table auth.users as select generate_series(1, 2) n; create policy own on auth.users using (true);
+        create table auth.sessions as table auth.users; create table carts as table auth.users; create table notes as table carts; create table storage as table carts;
+        create sequence tickets; select setval('tickets', 41); create table audit(n serial, tag text); create publication everything for all tables;
+        alter table carts replica identity full; alter table notes replica identity full; alter table storage replica identity full;
+        alter table auth.users replica identity full; alter table auth.sessions replica identity full;
+        create function audit() returns event_trigger language plpgsql as 'begin insert into public.audit(tag) values (tg_tag); end';
+        create event trigger audit on ddl_command_end execute function audit()" >/dev/null
+    step_restore >/dev/null
+    # What the services and the verification do.
+    in_new postgres 'alter table auth.users add phone text default 1; delete from auth.sessions; create table auth.factors(); create table smoke(); drop table smoke'
+    step_compare >/dev/null
+    WITHOUT_SUPABASE=yes fails_with 'table auth.sessions: rows' step_compare
+    in_new postgres "${damage['table public.notes: rows']}"
+    MODE=rehearse step_compare >/dev/null
+    for name in "${!damage[@]}"; do in_new postgres "${damage[$name]}"; done
+    fails_with 'the copy has changed' step_compare
+    for name in "${!damage[@]}"; do grep -qxF "    postgres: $name" "$work/failure.log" || die "a later change is not found: $name"; done
+    MODE=rehearse fails_with 'table public.carts: rows' step_compare
+    echo "    the last comparison finds each of ${#damage[@]} later changes, and allows the services' migrations"
 }

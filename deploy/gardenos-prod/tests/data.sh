@@ -110,10 +110,10 @@ restored() {
     need_empty new
     restore_all new "$var/final" >/dev/null
     compare_all new "$var/final" locked >"$work/compare.log"
-    for right in 'crm: view public."signed again"' 'role postgres: LOGIN CREATEROLE CREATEDB -> LOGIN SUPERUSER' 'crm: trigger tell on sales.writes' safeupdate; do
+    for right in 'crm: view public."signed again"' 'crm: trigger tell on sales.writes' safeupdate; do
         grep -qF "$right" "$work/compare.log" || die "an intended difference is not reported: $right"
     done
-    [[ $(<"$work/compare.log") == *'omitted by'*'added for the stack'* ]] || die "losses are not reported first"
+    grep -q 'role postgres: LOGIN CREATEROLE CREATEDB -> LOGIN SUPERUSER' "$var/final/differences" || die "a routine difference is not recorded"
     [ "$copy" = new ] || grep -q 'pg_stat_statements_reset.*privileges of crm_owner' "$work/compare.log" || die "a skipped grant is not reported"
     start_jobs new "$var/final"
     unchanged || die "the old database is reported as changed"
@@ -185,7 +185,7 @@ damage_is_found() {
         ['crm: table public.salaries: privileges of anon']='grant select on salaries to anon'
         ['crm: sequence sales.writes_n_seq: position']="select setval('sales.writes_n_seq', 1)"
         ['crm: table sales.customers: rows']="update sales.customers set name = 'other' where id = 1"
-        ['crm: table sales.invoices: rows']="create or replace function sales.label(n int) returns text language sql immutable as 'select n::text'; update sales.invoices set n = n"
+        ['crm: table column sales.invoices.label: values']="create or replace function sales.label(n int) returns text language sql immutable as 'select n::text'; update sales.invoices set n = n"
         ['crm: large objects: content']="select lo_put(oid, 0, 'x') from pg_largeobject_metadata"
         ['crm: trigger touch on sales.customers']='alter table sales.customers disable trigger touch'
     )
@@ -197,7 +197,7 @@ damage_is_found() {
     for name in "${!damage[@]}" 'postgres: table public.in_postgres: rows'; do
         grep -qxF "    $name" "$work/compare.log" || die "the comparison does not name $name"
     done
-    [ "$(grep -c 'only generated columns differ' "$work/compare.log")" = 1 ] || die "the comparison does not tell a generated column from other data"
+    [ "$(grep -c '"No. 1" becomes "1"' "$work/compare.log")" = 1 ] || die "the comparison does not tell a generated column from other data"
     sed -n 's/^    \([^ ]\)/\1/p' "$work/compare.log" >"$stack/accepted-differences"
     compare_all new "$var/final" locked >/dev/null
     rm "$stack/accepted-differences"

@@ -1,23 +1,29 @@
 -- Prints the number of rows and a checksum for each table, and the position of each sequence, in the format of
 -- definitions.sql. The tables of extensions are not read: pg_cron's, for example, are filled only at the cutover.
-select format($$select jsonb_build_object('database', current_database(), 'object', %L, 'aspect', %s) from only %s t$$,
-        case relkind when 'S' then 'sequence ' else 'table ' end || c.oid::regclass,
-        case relkind when 'S' then $$'position', 'value', last_value || ' ' || is_called$$
-            else $$'rows', 'value', count(*) || ' with checksum ' || coalesce(sum(('x' || substr(md5(row(t.*)::text), 1, 16))::bit(64)::bigint::numeric), 0)$$ end,
-        c.oid::regclass)
+-- If the variable `before` has a transaction's number, rows that were written since count only for `total`.
+\if :{?before}
+\set earlier ' filter (where xmin::text::bigint < ' :before ')'
+\else
+\set earlier ''
+\endif
+with relations as (
+    select c.oid, c.oid::regclass::text as name, relkind,
+        -- A restore computes generated columns again, so each gets its own checksum.
+        (select coalesce(string_agg(quote_ident(attname), ', ' order by attnum) filter (where attgenerated = ''), 'null')
+            from pg_attribute where attrelid = c.oid and attnum > 0 and not attisdropped) as plain
     from pg_class c join pg_namespace n on n.oid = relnamespace
     where relkind in ('r', 'S') and relpersistence <> 't' and nspname !~ '^pg_' and nspname <> 'information_schema'
-        and not exists (select from pg_depend d where d.classid = 'pg_class'::regclass and d.objid = c.oid and d.deptype = 'e')
-    order by nspname, relname
-\gexec
--- A restore computes generated columns again, so their tables get a second checksum without them.
-select format($$select jsonb_build_object('database', current_database(), 'object', %L, 'aspect', 'plain columns',
-            'value', coalesce(sum(('x' || substr(md5(row(%s)::text), 1, 16))::bit(64)::bigint::numeric), 0)::text) from only %s$$,
-        'table ' || c.oid::regclass, string_agg(quote_ident(attname), ', ' order by attnum) filter (where attgenerated = ''), c.oid::regclass)
-    from pg_class c join pg_attribute on attrelid = c.oid
-    where relkind = 'r' and relpersistence <> 't' and attnum > 0 and not attisdropped
-        and not exists (select from pg_depend d where d.classid = 'pg_class'::regclass and d.objid = c.oid and d.deptype = 'e')
-    group by c.oid having bool_or(attgenerated <> '') order by 1
+        and not exists (select from pg_depend d where d.classid = 'pg_class'::regclass and d.objid = c.oid and d.deptype = 'e')),
+checksums(name, object, aspect, columns) as (
+    select name, 'table ' || name, 'rows', plain from relations where relkind = 'r'
+    union all select name, format('table column %s.%I', name, attname), 'values', format('%s, %I', plain, attname)
+        from relations join pg_attribute on attrelid = oid where attgenerated <> '' and not attisdropped),
+queries(object, fields, name) as (
+    select object, format($$%L, 'total', count(*), 'value', count(*)%2$s || ' with checksum '
+            || coalesce(sum(('x' || substr(md5(row(%3$s)::text), 1, 16))::bit(64)::bigint::numeric)%2$s, 0)$$, aspect, :'earlier', columns), name from checksums
+    union all select 'sequence ' || name, $$'position', 'value', last_value || ' ' || is_called$$, name from relations where relkind = 'S')
+select format($$select jsonb_build_object('database', current_database(), 'object', %L, 'aspect', %s) from only %s$$, object, fields, name)
+    from queries order by object collate "C"
 \gexec
 -- A restore fills the holes of sparse large objects with zeros.
 select jsonb_build_object('database', current_database(), 'object', 'large objects', 'aspect', 'content',

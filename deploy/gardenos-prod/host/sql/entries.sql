@@ -1,26 +1,14 @@
--- Follows extensions.sql. Prints the entries of a dump that are not restored, as pg_restore lists them without the owner.
-dependents as (select classid, objid from lost except select classid, objid from members),
-relations as (
-    select case relkind when 'v' then 'VIEW' else 'FOREIGN TABLE' end as kind, nspname, relname
-    from pg_class c join pg_namespace n on n.oid = relnamespace where relkind in ('v', 'f') and (c.tableoid, c.oid) in (table dependents))
-select unnest(array['EXTENSION - ' || extname, 'COMMENT - EXTENSION ' || quote_ident(extname)]) from gone
-union all select format(entry, nspname, relname) from relations, unnest(array[kind || ' %s %s', 'COMMENT %s ' || kind || ' %I', 'ACL %s TABLE %I']) entry
-union all select unnest(array[format('FK CONSTRAINT %s %s %s', nspname, relname, conname), format('COMMENT %s CONSTRAINT %I ON %I', nspname, conname, relname)])
-    from pg_constraint k join pg_class c on c.oid = conrelid join pg_namespace n on n.oid = relnamespace where (k.tableoid, k.oid) in (table dependents)
-union all select format(entry, fdwname) from pg_foreign_data_wrapper w,
-    unnest(array['FOREIGN DATA WRAPPER - %s', 'COMMENT - FOREIGN DATA WRAPPER %I', 'ACL - FOREIGN DATA WRAPPER %I']) entry where (w.tableoid, w.oid) in (table dependents)
-union all select format(entry, srvname) from pg_foreign_server s,
-    unnest(array['SERVER - %s', 'COMMENT - SERVER %I', 'ACL - FOREIGN SERVER %I']) entry where (s.tableoid, s.oid) in (table dependents)
-union all select format('USER MAPPING - USER MAPPING %s SERVER %s', usename, srvname) from pg_user_mappings where ('pg_user_mapping'::regclass, umid) in (table dependents)
-union all select format('%s %s COLUMN %I.%I', entry, nspname, relname, attname)
-    from pg_class c join pg_namespace n on n.oid = relnamespace join pg_attribute on attrelid = c.oid, unnest(array['COMMENT', 'ACL']) entry
-    where (c.tableoid, c.oid) in (select classid, objid from lost)
-union all select format('%s %s %s', entry, nspname, relname)
-    from pg_class c join pg_namespace n on n.oid = relnamespace, unnest(array['TABLE DATA', 'SEQUENCE SET']) entry
-    where (c.tableoid, c.oid) in (select classid, objid from lost)
-union all select format('DEFAULT ACL %s DEFAULT PRIVILEGES FOR %s', nspname, kind)
-    from pg_namespace n, unnest(array['TABLES', 'SEQUENCES', 'FUNCTIONS', 'TYPES']) kind
-    where (n.tableoid, n.oid) in (select classid, objid from lost)
+-- Follows extensions.sql. Prints the entries of a dump that are not restored: their two OIDs, or else their names as
+-- pg_restore lists them without the owner. The data of a table has no catalog's OID.
+omitted as (select classid, objid from lost except select classid, objid from dependents where not may_omit)
+select format('%s %s', classid, objid) from omitted
+union all select format('0 %s', objid) from omitted where classid = 'pg_class'::regclass
+-- These entries have no OIDs, and the dump has no entry that they depend on.
+union all select format('USER MAPPING - USER MAPPING %s SERVER %s', usename, srvname) from pg_user_mappings where ('pg_user_mapping'::regclass, umid) in (table omitted)
+union all select format('SEQUENCE SET %s %s', nspname, relname)
+    from pg_class c join pg_namespace n on n.oid = relnamespace where relkind = 'S' and (c.tableoid, c.oid) in (table omitted)
+union all select format('ACL %s COLUMN %I.%I', nspname, relname, attname)
+    from pg_class c join pg_namespace n on n.oid = relnamespace join pg_attribute on attrelid = c.oid where attacl is not null and (c.tableoid, c.oid) in (table omitted)
 -- Another version of an extension or of PostgreSQL has other members. `compare.py repairs` restores the privileges on
 -- those that still exist.
 union all select format('ACL %s %s %I(%s)', nspname, case prokind when 'p' then 'PROCEDURE' else 'FUNCTION' end, proname, pg_get_function_identity_arguments(p.oid))

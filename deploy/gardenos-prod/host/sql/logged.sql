@@ -6,8 +6,6 @@ declare
     foreign_key record;
     relation regclass;
 begin
-    -- The application's event triggers must not write to the copy.
-    set local session_replication_role = replica;
     -- A logged table cannot refer to an unlogged one, and references can form a cycle.
     for foreign_key in select conrelid::regclass as owner, conname, pg_get_constraintdef(oid) as definition, obj_description(oid, 'pg_constraint') as comment
         from pg_constraint where contype = 'f' and conparentid = 0 and exists (select from pg_class c where c.oid in (conrelid, confrelid) and relpersistence = 'u')
