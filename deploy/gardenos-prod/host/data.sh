@@ -2,6 +2,8 @@
 # Data migration: dumps the old database, and restores it into a scratch instance as a test and then into the cluster.
 # A target is a container with a server that listens at /var/run/postgresql.
 # shellcheck disable=SC2153,SC2154 # from the other files that `deploy` sources
+# shellcheck source=deploy/gardenos-prod/host/extensions.sh
+source "$(dirname "${BASH_SOURCE[0]}")/extensions.sh"
 
 scratch=gardenos-scratch
 
@@ -18,7 +20,10 @@ target_script() { docker exec -i -e "PGOPTIONS=$quiet" "$1" psql -U postgres -XA
 # queries NAME...: prints these files of sql/.
 queries() {
     local name
-    for name in "$@"; do cat "$(dirname "${BASH_SOURCE[0]}")/sql/$name.sql"; done
+    for name in "$@"; do
+        cat "$(dirname "${BASH_SOURCE[0]}")/sql/$name.sql"
+        [ "$name" != contents ] || queries extension-tables extension-contents
+    done
 }
 
 # old_facts DATABASE [OPTIONS], new_facts CONTAINER DATABASE [OPTIONS]: run the queries on standard input.
@@ -82,6 +87,7 @@ dump_database() {
     read -r snapshot <&"${COPROC[0]}" || die "cannot take a snapshot of the old database $1"
     old pg_dump -Fc --snapshot "$snapshot" -d "$1" </dev/null >"$2"
     { echo "begin isolation level repeatable read; set transaction snapshot '$snapshot';" && queries extensions definitions contents; } | old_facts "$1"
+    dump_queues "$1" "$snapshot" "${2%.dump}"
     exec {input}>&-
     wait "$session"
 }
@@ -177,9 +183,16 @@ refresh_views() {
 view_data='^[0-9]*; [0-9]* [0-9]* MATERIALIZED VIEW DATA '
 qualify='If a function does not find a table or another function, run ALTER FUNCTION … SET search_path = public in the old database'
 
+# restore_list CONTAINER DATABASE FILE OPTIONS...: restores the entries of the list on standard input.
+restore_list() {
+    target "$1" sh -c 'cat >/tmp/contents'
+    docker exec -i -e "PGOPTIONS=$quiet $(for_indexes)" "$1" pg_restore -U postgres --exit-on-error --no-tablespaces \
+        --no-subscriptions -L /tmp/contents "${@:4}" <"$3.dump" || die "the database $2 cannot be restored; the message above names the object. $qualify"
+}
+
 # restore_database CONTAINER DATABASE FILE: restores FILE.dump, without anything of the stack's own.
 restore_database() {
-    local container=$1 database=$2 file=$3 there options=(-d postgres -C)
+    local container=$1 database=$2 file=$3 there list options=(-d postgres -C)
     there=$(target_sql "$container" postgres "select 1 from pg_database where datname = '${database//\'/\'\'}'")
     if [ -n "$there" ]; then
         queries clear | target_script "$container" "$database"
@@ -190,9 +203,15 @@ restore_database() {
         fi
         options=(-d "$database")
     fi
-    wanted "$file.without" <"$file.list" | sed "/$view_data/d" | target "$container" sh -c 'cat >/tmp/contents'
-    docker exec -i -e "PGOPTIONS=$quiet $(for_indexes)" "$container" pg_restore -U postgres --exit-on-error --no-tablespaces \
-        --no-subscriptions -L /tmp/contents "${options[@]}" <"$file.dump" || die "the database $database cannot be restored; the message above names the object. $qualify"
+    list=$(wanted "$file.without" <"$file.list" | sed "/$view_data/d")
+    # The queues need pgmq, and the application's objects may need the queues.
+    if [ -s "$file.queues" ]; then
+        restore_list "$container" "$database" "$file" "${options[@]}" <<<"$(sed '/ EXTENSION - pgmq /q' <<<"$list")"
+        target_script "$container" "$database" <"$file.queues" >/dev/null
+        list=$(sed '1,/ EXTENSION - pgmq /d' <<<"$list") options=(-d "$database")
+    fi
+    restore_list "$container" "$database" "$file" "${options[@]}" <<<"$list"
+    [ ! -s "$file.queues-after" ] || quiet="$quiet $no_triggers" target_script "$container" "$database" <"$file.queues-after"
     [ -z "$there" ] || properties "$container" "$database" "$file"
     refresh_views "$container" "$database" "$file"
     queries extensions definitions | new_facts "$container" "$database" |
@@ -207,6 +226,7 @@ no_triggers='-c session_replication_role=replica'
 # webhooks are triggers that call pg_net; without it, they would make every write to their tables fail.
 complete_database() {
     {
+        queries extension-tables queues
         [ "${keep_unlogged:-no}" = yes ] || queries logged
         cat "$stack/postgres/pooler.sql"
         [ "$2" != "$(setting_or POSTGRES_DB postgres)" ] || cat "$stack/postgres/schemas.sql"
@@ -215,7 +235,7 @@ select format('alter table %s disable trigger %I', tgrelid::regclass, tgname) fr
     where tgfoid = to_regproc('supabase_functions.http_request') and not exists (select from pg_extension where extname = 'pg_net') \gexec
 analyze;
 SQL
-    } | quiet="$quiet $no_triggers" target_script "$1" "$2" -v "database=$2" -v "old_roles=$(sed -n 's/^CREATE ROLE \([a-z_]*\);$/\1/p' "$3/roles.sql" | paste -sd ,)"
+    } | quiet="$quiet $no_triggers" target_script "$1" "$2" -v leave_out= -v "database=$2" -v "old_roles=$(sed -n 's/^CREATE ROLE \([a-z_]*\);$/\1/p' "$3/roles.sql" | paste -sd ,)"
 }
 
 # start_jobs CONTAINER DIRECTORY: restores the pg_cron jobs, which starts them.
@@ -227,6 +247,7 @@ start_jobs() {
         awk '/^[0-9]+; [0-9]+ [0-9]+ (TABLE DATA|SEQUENCE SET) cron /' "$dir/$n.list" | target "$container" sh -c 'cat >/tmp/jobs'
         target_sql "$container" "$database" "truncate cron.job, cron.job_run_details"
         target "$container" pg_restore -U postgres --single-transaction -L /tmp/jobs -d "$database" <"$dir/$n.dump"
+        target_script "$container" "$database" <"$stack/patroni/local-jobs.sql"
         say "$database: $(target_sql "$container" "$database" 'select count(*) from cron.job') jobs of pg_cron"
     done 4<"$dir/databases"
 }
@@ -269,14 +290,19 @@ compare_all() {
 # ---- steps ---------------------------------------------------------------------------------------------------
 
 start_scratch() {
+    local libraries
+    libraries=$(preloaded "$image")
+    [ "$libraries" = "$(preloaded)" ] || die "the image $image lacks a library of CUSTOM_EXTENSIONS"
     docker rm -fv "$scratch" >/dev/null 2>&1 || true
     docker run --detach --name "$scratch" --network none --cap-drop ALL --security-opt no-new-privileges \
-        --shm-size 256m --entrypoint sleep "$image" infinity >/dev/null
+        --shm-size 256m --env GARDENOS_AGENT_DIR=/tmp/agent --entrypoint sleep "$image" infinity >/dev/null
     target "$scratch" sh -c 'mkdir -p /tmp/agent && cat >/tmp/agent/role-passwords.psql' <"$stack/runtime/postgres-1/role-passwords.psql"
+    setting VAULT_ROOT_KEY | target "$scratch" sh -c 'cat >/tmp/agent/vault-root-key'
     target "$scratch" initdb -D /var/lib/postgresql/data/scratch --encoding UTF8 --locale en_US.UTF-8 --auth trust >/dev/null </dev/null
     target "$scratch" pg_ctl -D /var/lib/postgresql/data/scratch -w -t 3600 -s -l /tmp/server.log start \
-        -o '-c listen_addresses= -c wal_level=logical -c shared_preload_libraries=pg_stat_statements,pg_cron -c fsync=off -c cron.database_name='"$(cron_database)" </dev/null
-    docker exec -e GARDENOS_AGENT_DIR=/tmp/agent "$scratch" /usr/local/share/gardenos/post-bootstrap \
+        -o "-c listen_addresses= -c wal_level=logical -c shared_preload_libraries=$libraries -c fsync=off -c cron.database_name=$(cron_database) \
+            -c vault.getkey_script=/usr/local/share/gardenos/vault-key" </dev/null
+    docker exec "$scratch" /usr/local/share/gardenos/post-bootstrap \
         'host=/var/run/postgresql user=postgres dbname=postgres' </dev/null
 }
 

@@ -39,7 +39,7 @@ between_servers() {
     old() { as_postgres old env "PGOPTIONS=$old_options" "$@"; }
     LEAVE_OUT='' image=none var=$work/var stack=$work/stack settings=$work/settings
     mkdir "$var" "$stack"
-    ln -s "$files/host" "$files/postgres" "$files/scripts" "$stack"
+    ln -s "$files"/{host,patroni,postgres,scripts} "$stack"
     : >"$settings"
     "$1"
     end_servers
