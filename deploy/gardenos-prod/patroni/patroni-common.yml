@@ -1,7 +1,7 @@
 # Settings shared by the three nodes, in Patroni's format. A node merges the files of /etc/gardenos/agent in name order:
 #
-#   05-storage.yml     callbacks that repair Storage's bucket, if there is one, from scripts/configure
 #   10-common.yml      this file
+#   15-extensions.yml  the libraries of CUSTOM_EXTENSIONS, from scripts/configure
 #   20-node.yml        patroni-N-prod.yml: name and addresses
 #   30-parameters.yml  memory and connections, from scripts/compute-parameters
 #   35-backup.yml      the backups, and the database of pg_cron, from scripts/configure
@@ -90,6 +90,10 @@ postgresql:
     rewind:
       <<: *tls
       username: rewinder
+  callbacks:
+    on_start: &on_primary /bin/bash /etc/gardenos/agent/on-primary
+    on_restart: *on_primary
+    on_role_change: *on_primary
   basebackup:
     - checkpoint: fast
   pg_hba:

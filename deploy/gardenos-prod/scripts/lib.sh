@@ -308,7 +308,7 @@ storage_tenant() { echo "$(setting_or STORAGE_BUCKET gardenos)/$(setting_or STOR
 cron_database() { setting_or CRON_DATABASE "$(setting_or POSTGRES_DB postgres)"; }
 
 # recovery_digest: prints a digest of the settings whose saved copy must be current for a recovery.
-recovery_digest() { settings_lines | grep -E '^(BACKUP_(TYPE|S3_|CIPHER)|STORAGE_S3_|PG_MAJOR|JWT_SECRET|POSTGRES_PASSWORD)' | sha256sum; }
+recovery_digest() { settings_lines | grep -E '^(BACKUP_(TYPE|S3_|CIPHER)|STORAGE_S3_|PG_MAJOR|JWT_SECRET|POSTGRES_PASSWORD|VAULT_ROOT_KEY=.)' | sha256sum; }
 
 # Any other search_path would let the owner of a schema replace operators and functions, and run code as the superuser.
 safe_path='-c search_path=pg_catalog,pg_temp'
