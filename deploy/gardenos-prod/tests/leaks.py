@@ -25,9 +25,9 @@ case $command in
     *) exit 1 ;;
 esac
 """
-# Three nodes without volumes.
+# Three nodes without volumes, before the first start.
 KUBECTL = """#!/bin/sh
-case $* in *version*) echo '"minor": "34"' ;; *taints*) echo xxx ;; *'service haproxy'*) echo 10.43.0.101 ;; esac
+case $* in *version*) echo '"minor": "34"' ;; *taints*) echo xxx ;; *'service haproxy'*) echo 10.43.0.101 ;; *'secret first-start'*) echo awaited ;; esac
 """
 
 
