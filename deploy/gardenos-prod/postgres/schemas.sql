@@ -57,10 +57,10 @@ CREATE FUNCTION graphql_public.graphql("operationName" text DEFAULT NULL, query 
 $$;
 \endif
 
--- Objects that these two roles create in `public` are exposed through the API; policies restrict the rows.
+-- The key of anon is public, so the API's users get only the tables that the owner grants to anon or authenticated.
 SELECT format('ALTER DEFAULT PRIVILEGES FOR ROLE %I IN SCHEMA public GRANT ALL ON %s TO %I', creator, kind, role)
     FROM unnest('{postgres,supabase_admin}'::text[]) creator, unnest('{TABLES,SEQUENCES,FUNCTIONS}'::text[]) kind,
-        unnest('{postgres,anon,authenticated,service_role}'::text[]) role
+        unnest('{postgres,service_role}'::text[]) role
     WHERE role <> creator AND role <> ALL (:'old_roles') \gexec
 
 -- Notify PostgREST of schema changes.
