@@ -5,6 +5,7 @@
 #
 # The deployment runs on the server, and continues if the connection is lost: the same command attaches to it again.
 # Ctrl-C stops it. A new run skips completed steps, and applies new files, images and settings, one node at a time.
+# --undo takes such an update back.
 #
 # The old database is not changed before the cutover. During the final copy, locks block writes to it; they are released
 # if the deployment fails. The cutover closes the old database to all connections, and --rollback opens it again.
@@ -13,7 +14,8 @@
 #
 #   --dry-run              check the host and print the plan, without changing anything
 #   --rehearse             do everything on a private copy, without locking the old database; print the downtime
-#   --rollback             stop the new stack and make the old database writable
+#   --undo                 return to the files, settings and images of before the last update; all data is kept
+#   --rollback             stop the new stack and return to the old database, which lacks all writes since the cutover
 #   --verify               repeat the verification, which includes a switchover
 #   --recover              rebuild the stack on an empty HOST, from the backups in S3 and the saved secrets
 #   --secrets FILE         the lost server's secrets.tar, for --recover (default: that of the last host)
@@ -28,7 +30,9 @@
 #   --old-container NAME   container in which the old server runs (default: supabase-db, if it exists)
 #   --old-files DIR        directory of the old Supabase Storage on the host, or "none" (default: from its container)
 #   --leave-out A,B        omit these extensions and their data; _supabase omits the database of analytics
-#   --sign-ups open|closed whether anyone may sign up (default: DISABLE_SIGNUP, or as in the old Auth)
+#   --sign-ups open|closed whether anyone may sign up (default: DISABLE_SIGNUP, as before, or only with a mail server)
+#   --new-tables private|unchanged
+#                          whether a migrated or updated database stops granting new tables to anon and authenticated
 #   --backup-dir DIR       local directory for the dump and the secrets (default ./gardenos-backups)
 #   --ssh-config FILE      as in ssh -F
 #   --yes                  do not ask for confirmation
@@ -40,7 +44,7 @@ project=$(CDPATH='' cd "$(dirname "$0")/.." && pwd)
 # shellcheck source=deploy/lib/laptop.sh
 . "$project/deploy/lib/laptop.sh"
 MODE=deploy host='' settings='' secrets='' received=''
-WITHOUT_SUPABASE=no WITHOUT_OLD=no BUILD=auto YES=no ASK=no SIGN_UPS=''
+WITHOUT_SUPABASE=no WITHOUT_OLD=no BUILD=auto YES=no ASK=no SIGN_UPS='' NEW_TABLES=''
 local_options='images backup_dir ssh_config' old_options='OLD_PORT OLD_USER OLD_CONTAINER OLD_FILES LEAVE_OUT'
 unset $local_options $old_options
 umask 077
@@ -49,7 +53,7 @@ absolute() { case $1 in /* | '') printf '%s' "$1" ;; *) printf '%s' "$PWD/$1" ;;
 
 while [ $# -gt 0 ]; do
     case $1 in
-        --dry-run | --rehearse | --rollback | --verify | --recover | --save-secrets)
+        --dry-run | --rehearse | --undo | --rollback | --verify | --recover | --save-secrets)
             [ "$MODE" = deploy ] || die "--$MODE and $1 cannot be combined"
             MODE=${1#--}
             ;;
@@ -57,7 +61,7 @@ while [ $# -gt 0 ]; do
         --without-old) WITHOUT_OLD=yes ;;
         --build) BUILD=yes ;;
         --yes) YES=yes ;;
-        --settings | --images | --backup-dir | --ssh-config | --old-port | --old-user | --old-container | --old-files | --leave-out | --sign-ups | --secrets)
+        --settings | --images | --backup-dir | --ssh-config | --old-port | --old-user | --old-container | --old-files | --leave-out | --sign-ups | --new-tables | --secrets)
             # Taking --rehearse or --dry-run for the value would start a real deployment.
             case ${2--} in -*) die "$1 needs a value" ;; esac
             case $1 in
@@ -71,6 +75,7 @@ while [ $# -gt 0 ]; do
                 --old-files) OLD_FILES=$2 ;;
                 --leave-out) LEAVE_OUT=$2 ;;
                 --sign-ups) SIGN_UPS=$2 ;;
+                --new-tables) NEW_TABLES=$2 ;;
                 --secrets) secrets=$2 ;;
             esac
             shift
@@ -82,6 +87,7 @@ while [ $# -gt 0 ]; do
     shift
 done
 case $SIGN_UPS in '' | open | closed) ;; *) die "--sign-ups is '$SIGN_UPS': expected open or closed" ;; esac
+case $NEW_TABLES in '' | private | unchanged) ;; *) die "--new-tables is '$NEW_TABLES': expected private or unchanged" ;; esac
 [ -z "$secrets" ] || [ "$MODE" = recover ] || die "--secrets belongs to --recover"
 [ -n "$host" ] || [ "$MODE" = recover ] || host=$(last_host)
 [ -n "$host" ] || die "no host given; see --help"
@@ -100,7 +106,7 @@ for name in $local_options $old_options; do eval "$name=\${$name-\$(remembered \
 [ -z "$images" ] || [ "$BUILD" = yes ] || BUILD=no
 backup_dir=${backup_dir:-$PWD/gardenos-backups}
 copies=$backup_dir/$PUBLIC_HOST
-case $YES,$MODE in no,deploy | no,rehearse | no,dry-run) [ ! -t 0 ] || ASK=yes ;; esac
+case $YES,$MODE in no,deploy | no,verify | no,rehearse | no,dry-run) [ ! -t 0 ] || ASK=yes ;; esac
 
 for file in "$settings" "$secrets"; do
     [ -f "$file" ] || continue
@@ -194,17 +200,28 @@ check() {
     [ -z "$settings" ] || send settings <"$settings"
     [ -z "$secrets" ] || lost_settings | send settings
     server check || case $? in
-        3) confirmed "Continue?" || die "nothing was done" ;;
         255) die "the connection to $host was lost; nothing was done" ;;
         *) die "$host does not meet the requirements; nothing was done" ;;
     esac
     read_options
 }
 
+# answer_questions: see gardenos-prod/host/questions.sh.
+answer_questions() {
+    on_host "touch $received/questions && cat $received/questions" </dev/null >"$work/questions"
+    # The login scripts of the host may print other lines.
+    grep -E '^[A-Z_]+ [a-z]+ [a-z-]+ ' "$work/questions" >"$work/open" || return 0
+    while read -r option value otherwise question <&3; do
+        confirmed "$question" || value=$otherwise
+        [ "$value" != - ] || die "nothing was changed"
+        echo "$option=$value"
+    done 3<"$work/open" >"$work/answers"
+    on_host "cat >>$received/options" <"$work/answers"
+}
+
 start() {
-    if [ "$MODE" = rollback ]; then
-        [ "$YES" = yes ] || confirmed "Stop the new stack on $host and make the old database writable?" || die "nothing was changed"
-    else
+    answer_questions
+    if [ "$MODE" != rollback ] && [ "$MODE" != undo ]; then
         [ "$MODE" = recover ] || remember $local_options $old_options
         [ "$BUILD" = no ] || send_files Cargo.toml Cargo.lock proto agent chaos-tests deploy/prebuilt deploy/systemd deploy/haproxy
         [ -z "$secrets" ] || send secrets.tar <"$secrets"
@@ -259,7 +276,7 @@ trap 'exit 130' INT TERM HUP
 received=$(on_host 'mktemp -d /var/tmp/gardenos-received.XXXXXXXX' </dev/null | grep -x '/var/tmp/gardenos-received\.[A-Za-z0-9]*') ||
     die "cannot log in to $host with ssh; nothing was done"
 send_files deploy/gardenos-prod deploy/monitoring deploy/Dockerfile deploy/docker
-assignments MODE SIGN_UPS WITHOUT_SUPABASE WITHOUT_OLD BUILD YES ASK PUBLIC_HOST $old_options | send options
+assignments MODE SIGN_UPS NEW_TABLES WITHOUT_SUPABASE WITHOUT_OLD BUILD YES ASK PUBLIC_HOST $old_options | send options
 if server attach; then
     read_options
     follow

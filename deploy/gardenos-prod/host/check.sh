@@ -136,13 +136,13 @@ show_choices() {
 # check_settings: comes first, because the other checks use the values. Bad settings must not prevent a rollback, or
 # a copy of the secrets.
 check_settings() {
-    local file=$received/settings name quiet=()
+    local file=$received/settings name check_options=()
     case $MODE in rollback | save-secrets) return ;; esac
     name=$(settings_place)
     # The installed override file may use further keys. The step `settings` warns of the rest.
-    [ ! -e "$settings" ] || file=$settings quiet=(--quiet)
-    [ "$MODE" != recover ] || [ -e "$settings" ] || name='.env.production in the archive of the secrets' quiet=(--quiet)
-    [ ! -e "$file" ] || GARDENOS_ENV=$file GARDENOS_ENV_NAME=$name bash "$here/../scripts/check-settings" "${quiet[@]}" || exit 1
+    [ ! -e "$settings" ] || file=$settings check_options=(--quiet)
+    [ "$MODE" != recover ] || [ -e "$settings" ] || name='.env.production in the archive of the secrets' check_options=(--quiet)
+    [ ! -e "$file" ] || GARDENOS_ENV=$file GARDENOS_ENV_NAME=$name bash "$here/../scripts/check-settings" "${check_options[@]}" || exit 1
 }
 
 check() {
@@ -152,8 +152,10 @@ check() {
     check_mode
     # The old server may have been removed since the cutover.
     if [ "$MODE" = rollback ] || ! done_before cutover once; then check_old; fi
-    # Extensions and uploaded files matter only while data is still to be moved. A rollback needs no space and no ports either.
-    if [ "$MODE" != rollback ]; then
+    # Extensions and uploaded files matter only while data is still to be moved. A way back needs no space and no new ports.
+    if [ "$MODE" = undo ]; then
+        check_undo
+    elif [ "$MODE" != rollback ]; then
         if moving && old_admin '' 2>/dev/null; then
             check_signups
             check_extensions
@@ -166,9 +168,13 @@ check() {
     fi
     [ "$bad" -eq 0 ] || exit 1
     [ "$MODE" != dry-run ] || [ -e "$settings" ] || show_choices
-    [ ! -e "$state" ] || { say "done before, and repeated only where needed:" && sed 's/^\(\S*\) \S* \(.*\)/        \1, \2/' "$state"; }
+    [ ! -e "$state" ] || [ "$MODE" = undo ] || { say "done before, and repeated only where needed:" && sed 's/^\(\S*\) \S* \(.*\)/        \1, \2/' "$state"; }
     if moving && [ "$MODE" != rollback ] && [ "$MODE" != save-secrets ]; then
         list_changes
-        [ "$ASK" = no ] || [ "$MODE" = dry-run ] || exit 3
+        questions
+        [ "$ASK" = no ] || confirm "Continue?"
+    else
+        questions
     fi
+    [ "$bad" -eq 0 ] || exit 1
 }

@@ -76,17 +76,6 @@ read_only_by_default() {
     [ "$(old_admin "select count(*) > 0 from pg_file_settings where name = 'default_transaction_read_only' and setting = 'on' and sourcefile like '%postgresql.auto.conf'")" = t ]
 }
 
-close_after_earlier_release() {
-    local tables=''
-    done_before cutover once && [ ! -e "$var/closed-databases" ] && read_only_by_default 2>/dev/null || return 0
-    if [ -e "$var/final/facts" ]; then
-        tables=$(all_old_facts contents | grep -F '"aspect": "rows"' | grep -vxFf "$var/final/facts" | sed 's/.*"object": "table \(.*\)", "database".*/\1/' | paste -sd ' ') || true
-    fi
-    [ -e "$var/final/databases" ] || { mkdir -p "$var/final" && old_databases >"$var/final/databases"; }
-    close_old
-    [ -z "$tables" ] || warn "the old database was changed after the cutover, and the new cluster lacks these changes: $tables (docs/gardenos/deploy.md, \"The old database\")"
-}
-
 # release_old: undoes the cutover in the old database.
 release_old() {
     if [ -e "$var/closed-databases" ]; then

@@ -2,10 +2,6 @@
 # Returns to the old database, and protects the cluster that was in use from the next deployment.
 # shellcheck disable=SC2153,SC2154 # from the other files that `deploy` sources
 
-# Up to version 0.4.0, after-cutover was the only dump. It is now a link to the last one.
-has_released_dump() { [ -d "$var/after-cutover" ] && [ ! -L "$var/after-cutover" ]; }
-date_released_dump() { ! has_released_dump || mv "$var/after-cutover" "$var/after-cutover-$(date -u -r "$var/after-cutover" +%Y%m%dT%H%M%SZ)"; }
-
 is_primary() { [ "$(target_sql "$1" postgres 'select pg_is_in_recovery()')" = f ]; }
 
 # end_writes LEADER: stops everything but the leader and etcd. Without a standby, the leader acknowledges no commit, even
@@ -45,7 +41,6 @@ dump_new() {
         docker exec "$1" pg_dump -U postgres -Fc -d "$database" </dev/null >"$var/dumping/$n.dump"
     done 3<"$var/dumping/databases"
     sync -f "$var/dumping"
-    date_released_dump
     mv "$var/dumping" "$dir"
     ln -sfn "${dir##*/}" "$var/after-cutover"
     echo "$dir" >"$var/rolled-back"
@@ -57,11 +52,12 @@ rollback() {
     local name
     if done_before cutover once; then
         # Data written since the cutover exists only in the new cluster.
+        done_at cutover >"$var/last-cutover"
         if name=$(leader_container); then
             end_writes "$name"
             dump_new "$name"
         else
-            [ "$YES" = yes ] || die "the new cluster has no leader, so data written since the cutover cannot be saved; use --yes to roll back anyway"
+            [ "$YES" = yes ] || die "the new cluster has no leader, so data written since the cutover, $(done_at cutover), cannot be saved; use --yes to roll back anyway"
             touch "$var/rolled-back"
         fi
     fi
@@ -71,17 +67,19 @@ rollback() {
         until_true 10 "the old database accepts writes" old_accepts_writes
     fi
     trap - EXIT
-    if [ -d /run/systemd/system ] && [ -e "/etc/systemd/system/${timers[0]}" ]; then systemctl disable --now --quiet "${timers[@]}"; fi
+    for name in /etc/systemd/system/gardenos-*.timer; do [ ! -e "$name" ] || systemctl disable --now --quiet "${name##*/}"; done
     if [ -e "$settings" ]; then compose down --remove-orphans >/dev/null 2>&1 </dev/null || die "Compose cannot stop the new stack"; fi
-    forget restore supabase verify backups cutover publish etcd nodes haproxy repository
+    forget restore supabase verify compare backups cutover publish etcd nodes haproxy repository
+    forget_release
     say "the new stack is stopped; its volumes, settings and dumps are kept"
 }
 
 # check_rolled_back: another move deletes the cluster that was in use, so the operator must agree.
 check_rolled_back() {
     local dump text='the cluster that was in use until the rollback is deleted, with its local backups'
-    [ -e "$var/restore-began" ] && ! done_before restore once || return 0
-    if [ -e "$var/rolled-back" ]; then dump=$(<"$var/rolled-back"); elif has_released_dump; then dump=$var/after-cutover; else return 0; fi
+    [ -e "$var/rolled-back" ] && [ -e "$var/restore-began" ] && ! done_before restore once || return 0
+    dump=$(<"$var/rolled-back")
+    text+=" and all writes since $(cat "$var/last-cutover" 2>/dev/null || echo the cutover)"
     if [ "$WITHOUT_OLD" = yes ]; then
         finding "the stack was rolled back, and there is no old database: an empty one would replace the cluster that was in use. Start that cluster with /opt/gardenos-prod/scripts/compose up -d, or name the old server"
     elif [ -z "$dump" ]; then

@@ -49,7 +49,7 @@ follow() {
         unread log
         unread errors >&2
     done
-    [ "$status" != killed ] || die "the deployment was killed on the server; run this command again to continue"
+    [ "$status" != killed ] || { offer_undo >&2 && die "the deployment was killed on the server; run this command again to continue"; }
     exit "$status"
 }
 
@@ -77,14 +77,21 @@ supervise() {
     echo "$status" >"$run/status"
 }
 
+offer_undo() {
+    [ "$MODE" != undo ] && [ -e "$previous/unfinished" ] || return 0
+    echo "       --undo returns to the files, settings and images of before $(<"$previous/date"), and keeps all data"
+}
+
 # after_failure STEP: stopping the new stack can take minutes, so the old database is unlocked first.
 after_failure() {
     echo "error: the step '$1' failed or was interrupted ($(purpose "$1"))"
     flock "$var/hold.lock" true
     (lock_steps && close) || true
-    [ "$WITHOUT_OLD" = no ] || return 0
-    if done_before cutover once; then
-        echo "       the new cluster has the current data, and keeps running; run this command again to continue"
+    if in_use; then
+        echo "       the stack has the current data, and was not stopped; correct the cause, and run this command again to continue"
+        offer_undo
+    elif [ "$WITHOUT_OLD" = yes ]; then
+        return
     elif old_accepts_writes 2>/dev/null; then
         echo "       the old database accepts writes; run this command again to continue"
     else

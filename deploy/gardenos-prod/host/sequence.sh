@@ -4,20 +4,25 @@
 
 # steps: prints the steps of this run.
 steps() {
-    if [ "$MODE" = recover ]; then
+    if [ "$MODE" = undo ]; then
+        echo previous etcd nodes haproxy supabase verify publish backups
+        return
+    elif [ "$MODE" = recover ]; then
         echo docker settings images etcd recover nodes haproxy supabase verify backups publish
     elif [ "$WITHOUT_OLD" = yes ]; then
         echo docker settings images etcd nodes haproxy supabase verify backups publish
     else
-        echo docker settings images backup etcd nodes haproxy repository restore supabase verify backups
+        echo docker settings images backup etcd nodes haproxy repository restore supabase verify compare backups
         [ "$MODE" = rehearse ] || echo cutover publish
     fi
+    [ "$NEW_TABLES" != private ] || [ "$MODE" = rehearse ] || echo grants
 }
 
 # purpose STEP
 purpose() {
     case $1 in
         copy) echo "install the stack's files" ;;
+        previous) echo "restore the previous files, settings and images" ;;
         docker) echo "install Docker and Compose where they are missing" ;;
         settings) echo "make secrets, certificates, parameters and configuration where they are missing" ;;
         images) if [ "$BUILD" = no ]; then echo "see that the stack's images are there"; else echo "build the stack's images on the host, and pull Supabase's"; fi ;;
@@ -29,16 +34,20 @@ purpose() {
         repository) echo "back the empty cluster up and restore it, and check Storage's bucket" ;;
         restore) if [ "$MODE" = rehearse ]; then echo "copy the data while the old database stays writable, and compare it"; else echo "lock the old database against writes, copy the data, and compare it"; fi ;;
         supabase) if [ "$WITHOUT_OLD" = yes ]; then echo "start Supabase's services"; else echo "copy the files that were uploaded to an old Supabase, and start the new services"; fi ;;
-        verify) echo "use the database and every service, before and after a switchover" ;;
+        verify) if switches_over; then echo "use the database and every service, before and after a switchover"; else echo "use the database and every service"; fi ;;
+        compare) echo "compare the data again, after the last step that can change it" ;;
         backups) echo "make the first backup of the new cluster" ;;
         cutover) echo "close the old database to all connections" ;;
         publish) echo "open the ports to other hosts, and install the timers" ;;
+        grants) echo "make future tables private" ;;
     esac
 }
 
+is_needless() { is_done "$1" || { [ "$1" = compare ] && ! moving; }; }
+
 plan() {
     local name
-    for name in $(steps); do printf '%-5s %-9s %s\n' "$(is_done "$name" && echo 'done' || echo would)" "$name" "$(purpose "$name")"; done
+    for name in $(steps); do printf '%-5s %-9s %s\n' "$(is_needless "$name" && echo 'done' || echo would)" "$name" "$(purpose "$name")"; done
 }
 
 # A step runs to its end even if the sequence is interrupted, so that no container is left half replaced.
@@ -50,11 +59,14 @@ lock_steps() {
 # run_step NAME: a completed step is skipped unless its key has changed.
 run_step() {
     lock_steps
-    case $1 in images) load_images ;; cutover) close_after_earlier_release ;; esac
-    if is_done "$1"; then say "done before" && return; fi
+    [ "$1" != images ] || load_images
+    if is_needless "$1"; then say "done before" && return; fi
+    # A step that fails halfway is not done, even if its earlier inputs come back. `backups` also marks a stack as in use.
+    [ "$1" = backups ] || forget "$1"
     keep_private
     "step_$1" 8>&-
-    remember "$1" "$(key "$1")"
+    # These two run whenever they are requested.
+    case $1 in previous | grants) ;; *) remember "$1" "$(key "$1")" ;; esac
 }
 
 announce() {
@@ -78,6 +90,8 @@ forget_outdated() {
     if moving && done_before backup once && { older_than '12 hours' backup || ! same_definitions; }; then forget backup; fi
     # A partly restored cluster is recreated.
     if [ -e "$var/restore-began" ] && ! done_before restore once; then forget etcd nodes haproxy repository supabase verify backups; fi
+    # An earlier comparison does not cover the steps that run again.
+    forget compare
 }
 
 # lock_old: the locks last as long as this process, whose children do not inherit the pipe of a coprocess.
@@ -115,7 +129,7 @@ run_steps() {
         begin=$SECONDS
         bash "$here/deploy" step "$name" 9>&-
         case $name in
-            restore | supabase | verify | backups) downtime=$((downtime + SECONDS - begin)) ;;
+            restore | supabase | verify | compare | backups) downtime=$((downtime + SECONDS - begin)) ;;
             cutover) unlock_old ;;
         esac
     done
@@ -126,7 +140,11 @@ conclude() {
         close
         echo "==> the rehearsal has passed; the old database was neither locked nor changed"
         say "expected downtime: writes are blocked for about $downtime s, and then until your applications use the new addresses"
+    elif [ "$MODE" = undo ]; then
+        forget_release
+        echo "==> the update is undone; the settings that were replaced are in $var/undone/replaced"
     else
+        rm -f "$previous/unfinished"
         echo "Addresses and files on $PUBLIC_HOST:"
         where_things_are
         say "the stack              /opt/gardenos-prod, scripts/compose ps"
@@ -150,8 +168,12 @@ sequence() {
         echo "==> rolled back"
         return
     fi
-    announce copy
-    install_files
+    if [ "$MODE" != undo ]; then
+        announce copy
+        keep_release
+        install_files
+        [ "$NEW_TABLES" != unchanged ] || touch "$var/new-tables-unchanged"
+    fi
     [ "$MODE" != verify ] || forget verify
     run_steps
     rm "$run/step"

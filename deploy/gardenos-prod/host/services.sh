@@ -17,11 +17,13 @@ read_old_services() {
             old_value[${pair%%=*}]=${pair#*=}
         done < <(docker container inspect -f '{{range .Config.Env}}{{.}}{{"\x00"}}{{end}}' "supabase-$service" 2>/dev/null)
     done
+    # Auth's own default. That of the stack would let anyone claim an address.
+    [ "${old_value[GOTRUE_DISABLE_SIGNUP]:-}" != false ] || : "${old_value[GOTRUE_MAILER_AUTOCONFIRM]:=false}"
 }
 
 old_names() { printf '%s\n' "${!old_value[@]}" | sort; }
 
-# signups_undecided: by default anyone can sign up, which must not happen by accident to an application with users.
+# signups_undecided: for an application with users, sign-ups must be neither opened nor closed by accident.
 signups_undecided() {
     [ "$WITHOUT_SUPABASE" = no ] && [ -z "$SIGN_UPS$(chosen DISABLE_SIGNUP)" ] || return 1
     read_old_services

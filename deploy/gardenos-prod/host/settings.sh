@@ -105,6 +105,8 @@ first_settings() {
     mv "$settings" "$final"
 }
 
+wanted_disable_signup() { case $SIGN_UPS in open) echo false ;; closed) echo true ;; *) setting DISABLE_SIGNUP ;; esac; }
+
 step_settings() {
     local n pair cron
     umask 077
@@ -116,7 +118,7 @@ step_settings() {
         say "warning: --settings applies to the first run only; make the change in $settings on the host, and run this again"
     fi
     if moving; then copy_service_settings "$stack/auth.env"; fi
-    case $SIGN_UPS in open) change DISABLE_SIGNUP false ;; closed) change DISABLE_SIGNUP true ;; esac
+    change DISABLE_SIGNUP "$(wanted_disable_signup)"
     choose_parts
     public_ports
     if [ -z "$(setting POSTGRES_DB)" ]; then change POSTGRES_DB "$(application_database)"; fi

@@ -30,7 +30,6 @@ start_over_if_half_filled() {
     compose down --remove-orphans >/dev/null 2>&1 </dev/null
     for n in 1 2 3; do docker volume rm -f "${project}_postgres-$n-data" "${project}_etcd-$n-data" >/dev/null; done
     docker volume rm -f "${project}_backups" >/dev/null
-    date_released_dump
     rm -f "$var/restore-began" "$var/rolled-back" "$stack"/runtime/postgres-[123]/50-restore.yml
 }
 
@@ -41,9 +40,30 @@ new_repository() {
     remember settings "$(key settings)"
 }
 
+# While Compose replaces a container, it gives the old or the new one such a name, and keeps it after a failure.
+remove_half_replaced() {
+    docker ps -aq --filter "label=com.docker.compose.project=$(setting COMPOSE_PROJECT_NAME)" --filter 'name=^[0-9a-f]{12}_' \
+        --filter status=created --filter status=exited | xargs -r docker rm >/dev/null
+}
+
+# repair_members CHECK SERVICE...: a member that a failed update has broken is replaced before those that work are touched.
+repair_members() {
+    local service
+    # A member that cannot start is dealt with below.
+    compose up -d --no-deps --no-recreate "${@:2}" >/dev/null 2>&1 </dev/null || true
+    for service in "${@:2}"; do
+        ! wait_until 30 "$1" "${service#*-}" || continue
+        say "$service does not work: replacing it first, if it is out of date"
+        up "$service"
+        # It may need another member that is broken.
+        wait_until 60 "$1" "${service#*-}" || true
+    done
+}
+
 step_etcd() {
     local n services=()
     start_over_if_half_filled
+    remove_half_replaced
     if [ -z "$(docker volume ls -q --filter "name=^$(setting COMPOSE_PROJECT_NAME)_postgres-[123]-data")" ]; then
         [ "$MODE" = recover ] || ! in_use ||
             die "the nodes' volumes are gone, and an empty database must not replace them: start etcd, and run /opt/gardenos-prod/scripts/restore-cluster on the server"
@@ -51,6 +71,7 @@ step_etcd() {
         [ "$MODE" = recover ] || new_repository
     fi
     for n in $(etcd_members); do services+=("etcd-$n"); done
+    staged || repair_members etcd_answers "${services[@]}"
     up --no-recreate "${services[@]}"
     for n in $(etcd_members); do until_true 60 "etcd-$n answers" etcd_answers "$n"; done
     # Changed members are replaced one at a time, so that etcd keeps its quorum.
@@ -60,11 +81,14 @@ step_etcd() {
     done
 }
 
+node_serves() { rest "$1" /primary || rest "$1" /replica; }
+
 # The nodes of a stack that is in use are replaced one at a time.
 step_nodes() {
     local existing=(--no-recreate)
     # A node would only log why it does not create the database.
     if staged; then existing=() && logged "Compose cannot create the nodes" compose up --no-start --no-deps postgres-1 && repository_info >/dev/null; fi
+    staged || whole || repair_members node_serves postgres-{1,2,3}
     up "${existing[@]}" postgres-1 postgres-2 postgres-3
     until_true 180 "one leader, two standbys that stream" whole
     staged || "$stack/scripts/upgrade-nodes" 2>&1 </dev/null | sed 's/^==> //; s/^/    /'
@@ -81,13 +105,26 @@ writable() { [ "$(through 5000 postgres 'select pg_is_in_recovery()')" = f ]; }
 listens_on() { if staged; then echo 127.0.0.1; else bound "$1"; fi; }
 published() { (exec 3<>"/dev/tcp/$(listens_on BIND_DATABASE)/$1") 2>/dev/null; }
 
+# reload_services: containers that were not replaced read their changed files.
+reload_services() {
+    local service name
+    [ "$MODE" != undo ] || remove_added_services
+    # A container that keeps failing takes no signal. The step `supabase` creates it again.
+    for service in gateway front; do
+        name=$(container "$service")
+        if docker container inspect "$name" >/dev/null 2>&1 && ! works "$name"; then forget supabase && docker rm -f "$name" >/dev/null; fi
+    done
+    # HAProxy must have started before it gets the signal, but may need the reload to work.
+    wait_until 60 writable || true
+    "$stack/scripts/reload" </dev/null | sed 's/^==>/   /'
+}
+
 step_haproxy() {
     docker run --rm -v "$stack/runtime/haproxy:/etc/gardenos/haproxy:ro" -v "$stack/certs/haproxy:/etc/gardenos/certs:ro" \
         "$(setting HAPROXY_IMAGE)" -c </dev/null >"$var/haproxy.log" 2>&1 || { cat "$var/haproxy.log" >&2 && die "HAProxy rejects its configuration"; }
     up haproxy
     ! profile pgbouncer || up pgbouncer
-    # Containers that were not replaced read their changed files.
-    staged || { until_true 60 "port 5000 takes writes" writable >/dev/null && "$stack/scripts/reload" </dev/null | sed 's/^==>/   /'; }
+    staged || reload_services
     until_true 60 "port 5000 takes writes" writable
     published "$(setting_or DATABASE_PORT 5000)" || die "port $(setting_or DATABASE_PORT 5000) is not published on $(listens_on BIND_DATABASE)"
 }
@@ -153,6 +190,9 @@ verify_front() {
 seen_by_readers() { [ "$(through 5001 postgres 'select pg_is_in_recovery(), count(*) from public.gardenos_deploy_check')" = 't|1' ]; }
 leads_else() { whole && [ "$(leader_container)" != "$1" ]; }
 
+# A switchover closes all sessions and empties unlogged tables, so a stack that is in use gets one only on request.
+switches_over() { [ "$MODE" = verify ] || ! in_use; }
+
 step_verify() {
     local before n limit
     until_true 60 "port 5000 takes writes" writable >/dev/null
@@ -167,16 +207,12 @@ step_verify() {
     done
     verify_supabase
     wait_whole 60
+    switches_over || return 0
     before=$(leader_container)
     docker exec "$before" gardenctl switchover gardenos --force </dev/null >"$var/switchover.log" 2>&1 || { cat "$var/switchover.log" >&2 && die "the switchover failed"; }
     until_true 60 "another node leads, two standbys stream" leads_else "$before"
     until_true 30 "port 5000 takes writes after the switchover" writable
     verify_supabase
-    # Supabase's services write as soon as they start, and applications after the cutover.
-    if moving && [ "$WITHOUT_SUPABASE" = yes ]; then
-        all_new_facts "$(leader_container)" "$var/final" contents | cmp -s - "$var/final/facts.new" || die "the data is not the same after the switchover"
-        say "the data is the same after the switchover"
-    fi
 }
 
 step_backups() {
@@ -185,8 +221,6 @@ step_backups() {
 }
 
 # ---- publishing --------------------------------------------------------------------------------------------
-
-timers=(gardenos-{certificates,files,watch}.timer)
 
 # works CONTAINER: a service without a health check only has to run, or to have ended without an error.
 works() {
@@ -213,7 +247,7 @@ start_other_services() {
 
 # Moves the ports to their configured addresses. Compose replaces only the containers whose address changes.
 step_publish() {
-    local supabase
+    local supabase timers=("$stack"/systemd/*.timer)
     unset "${binds[@]}"
     rm -f "$var/staged"
     # Without a cutover, nothing else records that the cluster is no longer a disposable copy.
@@ -230,8 +264,8 @@ step_publish() {
     if [ -d /run/systemd/system ]; then
         cp "$stack"/systemd/* /etc/systemd/system/
         systemctl daemon-reload
-        systemctl enable --now --quiet "${timers[@]}"
-        say "installed timers for alerts, certificates and the backup of the uploaded files"
+        systemctl enable --now --quiet "${timers[@]##*/}"
+        say "installed the timers ${timers[*]##*/}"
     else
         say "systemd is not available: schedule 'scripts/watch backup-files due' and 'scripts/watch' hourly another way"
     fi
@@ -254,8 +288,6 @@ close() {
 }
 
 warnings() {
-    [ "$(setting BACKUP_TYPE)" = s3 ] ||
-        echo "warning: the backups are only on this server, so all data is lost with it: set BACKUP_TYPE=s3 (docs/gardenos/recover.md)"
     [ -n "$(setting ALERT_EMAIL)$(setting HEARTBEAT_URL)" ] ||
         echo "warning: a failed backup or a lost node is reported to no one: set ALERT_EMAIL or HEARTBEAT_URL (docs/gardenos/recover.md)"
 }

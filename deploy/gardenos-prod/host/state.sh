@@ -7,6 +7,9 @@ done_before() { [ -e "$state" ] && awk -v step="$1" -v key="$2" '$1 == step && $
 # older_than AGE STEP: whether the step was completed longer ago.
 older_than() { [[ $(awk -v step="$2" '$1 == step {print $3}' "$state") < $(date -u -d "$1 ago" +%FT%TZ) ]]; }
 
+# done_at STEP: prints when the step was completed.
+done_at() { awk -v step="$1" '$1 == step {print $3}' "$state" | sed 's/T/ /; s/Z/ UTC/'; }
+
 # moving: whether an old database is still to be moved.
 moving() { [ "$WITHOUT_OLD" = no ] && ! done_before cutover once; }
 
@@ -41,7 +44,7 @@ key() {
         backups) settings_lines | grep -E '^BACKUP_(TYPE|S3_(ENDPOINT|BUCKET|PATH))=' | digest ;;
         docker) echo installed-with-python ;;
         images) (settings_lines | grep -E '^(\w+_IMAGE|BUILD_ARGUMENTS|COMPOSE_PROFILES)='; cat "$var/tree" "$var/images"; echo "$WITHOUT_SUPABASE") 2>/dev/null | digest ;;
-        settings) (operators_settings; cat "$var/tree" "$var/settings"; echo "$WITHOUT_SUPABASE $SIGN_UPS") 2>/dev/null | digest ;;
+        settings) (operators_settings; cat "$var/tree" "$var/settings"; echo "$WITHOUT_SUPABASE $(wanted_disable_signup)") 2>/dev/null | digest ;;
         *) (operators_settings; cat "$var/tree" "$var/images" "$stack/docker-compose.override.yml") 2>/dev/null | digest ;;
     esac || true
 }

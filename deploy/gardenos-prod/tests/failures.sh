@@ -85,7 +85,6 @@ asks_before_deleting_a_used_cluster() {
     local host='MODE=deploy WITHOUT_OLD=no; touch "$var/restore-began"; show() { check_rolled_back; echo "bad=$bad"; }'
     reports bad=0 on_mock_host "$host; ASK=no YES=no; show"
     reports bad=1 on_mock_host "$host"'; ASK=no YES=no; echo dump >"$var/rolled-back"; show'
-    reports bad=1 on_mock_host "$host"'; ASK=no YES=no; mkdir "$var/after-cutover"; show'
     reports bad=1 on_mock_host "$host"'; ASK=no YES=yes; touch "$var/rolled-back"; show'
     reports bad=1 on_mock_host "$host"'; ASK=no YES=yes WITHOUT_OLD=yes; echo dump >"$var/rolled-back"; show'
     reports 'its dump stays in dump' on_mock_host "$host"'; ASK=yes YES=no; echo dump >"$var/rolled-back"; show'

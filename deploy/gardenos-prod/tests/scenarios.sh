@@ -67,57 +67,114 @@ failed_deployment() {
 
 bucket_is_kept() { [ ! -e "$work/bucket.before" ] || [ -z "$(keys_in_s3 | comm -13 - "$work/bucket.before")" ] || die "objects were deleted from the bucket"; }
 
-# A new image and a changed setting, with no other argument.
-update() {
-    local watcher n image
-    say "a deployment with a new image"
-    image=$(docker image inspect -f '{{.Id}}' gardenos/postgres:15)
-    printf 'FROM gardenos/postgres:15\nLABEL deployed=again\n' | docker build -q -t gardenos/postgres:15 - >/dev/null 2>&1
-    docker save gardenos/postgres:15 -o "$work/update.tar"
-    docker tag "$image" gardenos/postgres:15
-    set_on_host STATISTICS_PASSWORD=changed-on-the-host
+# relabel_image LABEL [BASE]: writes update.tar, in which gardenos/postgres:15 is another image than on the host.
+relabel_image() {
+    inside sh -ec 'name=gardenos/postgres:15; present=$(docker image inspect -f "{{.Id}}" $name)
+        new=$(printf "FROM %s\nLABEL deployed=%s\n" "${1:-$name}" "$0" | docker build -q -t $name - 2>/dev/null)
+        docker save $name; docker tag "$present" $name; docker rmi --no-prune "$new" >/dev/null' "$@" </dev/null >"$work/update.tar"
+}
+
+nodes_have_label() {
+    [ "$(inside docker inspect -f '{{.Config.Labels.deployed}}' gardenos-postgres-{1,2,3}-prod </dev/null | sort -u)" = "$1" ] || die "a node has the old image"
+}
+
+watch_events() {
     inside sh -c 'echo $$ >/tmp/events.pid; exec docker events --filter event=start --filter event=die --format "{{.Action}} {{.Actor.Attributes.name}}"' </dev/null >"$work/events" &
-    watcher=$!
+}
+
+# node_events: prints the nodes' starts and stops since watch_events.
+node_events() {
+    inside sh -c 'kill "$(cat /tmp/events.pid)"' </dev/null
+    awk '/gardenos-postgres/ {print $1}' "$work/events" | paste -sd ' '
+}
+
+# update [BASE]: a new image and a changed setting, with no other argument.
+update() {
+    say "a deployment with a new image"
+    relabel_image again "$@"
+    set_on_host STATISTICS_PASSWORD=changed-on-the-host
+    watch_events
     succeeds "$script" --images "$work/update.tar"
-    inside sh -c 'kill "$(cat /tmp/events.pid)"'
-    wait "$watcher" || true
-    [ "$(awk '/gardenos-postgres/ {print $1}' "$work/events" | paste -sd ' ')" = 'die start die start die start' ] ||
-        { cat "$work/events" && die "the nodes were not replaced one at a time"; }
-    for n in 1 2 3; do
-        [ "$(inside docker inspect -f '{{.Config.Labels.deployed}}' "gardenos-postgres-$n-prod")" = again ] || die "node $n has the old image"
-    done
-    expect_said 'takes writes after the switchover'
+    [ "$(node_events)" = 'die start die start die start' ] || { cat "$work/events" && die "the nodes were not replaced one at a time"; }
+    nodes_have_label again
+    expect_said 'is read through 5001'
+    ! said 'after the switchover' || die "the verification of an update switches over"
     inside curl -fsS -o /dev/null -u admin:changed-on-the-host http://127.0.0.1:7000/stats || die "a changed setting was not applied"
     echo "    one node at a time was replaced, the changed setting applies, and the stack was verified again"
 }
 
-# A stack of the last release, with its agent. That release cannot move the domain or the foreign table, and stumbles
-# over the unfinished upload. The two dropped tables test later additions to the script.
+install_docker() {
+    inside apt-get install -qqy docker.io >"$work/apt.log" 2>&1 </dev/null
+    wait_until 60 "Docker starts" inside sh -c 'docker info >/dev/null 2>&1'
+}
+
+# A stack of version 0.5.0, with its agent. Sign-ups are open, as they were by default.
 deploy_last_release() {
-    local image dir=$work/released
-    mkdir -p "$dir/image"
-    git -C "$project" archive 9e67598 deploy | tar -C "$dir" -x
-    cp "$(released_agent 9e67598)/garden-agent" "$dir/image"
-    image=$(docker image inspect -f '{{.Id}}' gardenos/postgres:15)
-    printf 'FROM gardenos/postgres:15\nCOPY garden-agent /usr/local/bin/\n' | docker build -q -t gardenos/postgres:15 -f - "$dir/image" >/dev/null 2>&1
-    docker save "${names[@]}" -o "$dir/images.tar"
-    docker tag "$image" gardenos/postgres:15
-    old_sql crm 'alter domain masks.method drop constraint method_check'
-    old_sql crm 'drop foreign data wrapper payments cascade; drop table sales.logins, sales.invoices'
-    inside rm -r /srv/supabase/volumes/storage/multiparts
-    script=$dir/deploy/deploy-gardenos-prod-to-hetzner.sh succeeds deploy --images "$dir/images.tar"
+    local dir=$work/released
+    mkdir -p "$dir"
+    git -C "$project" archive 46bd2a10 deploy | tar -C "$dir" -x
+    cp "$(released_agent 46bd2a10)/garden-agent" "$dir"
+    printf '%s\n' 'FROM gardenos/postgres:current' 'COPY garden-agent /usr/local/bin/'{garden-agent,gardenctl} \
+        'COPY deploy/gardenos-prod/postgres /usr/local/share/gardenos' >"$dir/Dockerfile"
+    install_docker
+    inside docker load -q <"$work/images.tar" >/dev/null
+    inside docker tag gardenos/postgres:15 gardenos/postgres:current </dev/null
+    tar -C "$dir" -c Dockerfile garden-agent deploy/gardenos-prod/postgres | inside docker build -q -t gardenos/postgres:15 - >/dev/null
+    script=$dir/deploy/deploy-gardenos-prod-to-hetzner.sh succeeds deploy --images '' --sign-ups open
+    set_on_host DISABLE_SIGNUP=
+}
+
+# signs_up NAME
+signs_up() {
+    inside curl -fsS -o /dev/null "http://$address:18000/auth/v1/signup" -H "apikey: $(host_setting ANON_KEY)" -d "{\"email\": \"$1@example.org\", \"password\": \"0123456789\"}" </dev/null
+}
+
+# is_published NAME: whether the API's users can read this table, which is created if it is missing.
+is_published() {
+    [ "$(new_sql 5000 crm "set client_min_messages = warning; create table if not exists public.$1(); select has_table_privilege('authenticated', 'public.$1', 'select')")" = t ]
+}
+
+# on_terminal ANSWERS OPTION...
+on_terminal() { tr ' ' '\n' <<<"$1" | command script -qec "$script ${*:2}" /dev/null; }
+
+update_last_release() {
+    release_picture >"$work/release"
+    start_new_writer
+    update gardenos/postgres:current
+    expect_said 'the agents now make the backups'
+    signs_up unasked || die "an update has closed sign-ups without asking"
+    is_published unasked || die "an update has made new tables private without asking"
+    inside test ! -e /opt/gardenos-prod/scripts/drill.sh || die "a file of the last release remains"
+}
+
+return_to_last_release() {
+    say "back to the last release"
+    succeeds "$script" --undo --yes
+    sed '/^==> previous/,$d; s/^/    /' "$work/run.log"
+    release_is_back
+    new_writer_lost_nothing
+    succeeds inside /opt/gardenos-prod/scripts/backup diff
+}
+
+owner_is_asked_once() {
+    say "the same update, whose owner is asked"
+    succeeds on_terminal 'yes yes'
+    nodes_have_label again
+    ! signs_up asked 2>/dev/null || die "sign-ups are still open"
+    ! is_published asked || die "a new table is still published"
+    is_published unasked || die "an existing table has lost its privileges"
+    succeeds on_terminal ''
+    ! said 'Type yes' || die "the owner is asked again"
 }
 
 earlier_release() {
     say "a deployment over one of the last release"
     start_old_server
     deploy_last_release
-    # Its locks outlive its script by one heartbeat. The subshell keeps this row out of the expected ones.
-    (wait_until 70 "that release leaves the old database writable, which this test needs" old_takes_writes lost)
-    update
-    expect_said '^warning: the old database was changed after the cutover.*: sales.writes '
+    update_last_release
+    return_to_last_release
+    owner_is_asked_once
     ! old_takes_writes closed || die "the old database still accepts writes"
-    inside test ! -e /opt/gardenos-prod/host/step || die "a file of the last release remains"
     same_data
     succeeds "$script" --rollback --yes
     old_sql crm 'create table after_rollback()'
@@ -172,8 +229,8 @@ recovery() {
 
 # An old Supabase in containers, as its own Compose file names them, with PostgreSQL 17.
 old_supabase_in_containers() {
-    inside sh -c 'service postgresql stop && apt-get install -qqy docker.io' >"$work/apt.log" 2>&1 </dev/null
-    wait_until 60 "Docker starts" inside sh -c 'docker info >/dev/null 2>&1'
+    inside service postgresql stop >/dev/null </dev/null
+    install_docker
     image_of_17
     docker save gardenos/postgres:17 "${names[@]:1}" | inside docker load -q >/dev/null
     inside bash -e >/dev/null <<'END'
@@ -187,7 +244,7 @@ END
     inside docker exec -i supabase-db psql -U supabase_admin -d postgres -XAtq -v ON_ERROR_STOP=1 <"$project/deploy/gardenos-prod/tests/host/old.sql" >/dev/null
 }
 
-# The three steps with default settings. The only question, on a terminal, follows the list of changes.
+# The three steps with default settings. The operator keeps the backups local, leaves new tables as they are, and continues.
 only_the_host() {
     local url
     say "a deployment that is given only the host"
@@ -197,7 +254,7 @@ only_the_host() {
     start_host
     old_supabase_in_containers
     allow_nested_limits
-    (cd "$work/app" && succeeds bash -c 'echo yes | script -qec "$0 --ssh-config $1 gardenos-host" /dev/null' "$script" "$work/ssh_config")
+    (cd "$work/app" && succeeds on_terminal 'yes no yes' --ssh-config "$work/ssh_config" gardenos-host)
     [ "$(host_setting PG_MAJOR) $(host_setting SITE_URL)" = '17 https://crm.example.org' ] || die "the old server's version and settings were not detected"
     expect_said 'google fails until you register https://gardenos-host/auth/v1/callback'
     inside grep -qx 'GOTRUE_EXTERNAL_GOOGLE_REDIRECT_URI=https://gardenos-host/auth/v1/callback' /opt/gardenos-prod/runtime/auth/auth.env || die "the login with Google is lost"
