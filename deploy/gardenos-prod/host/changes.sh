@@ -65,7 +65,7 @@ check_new_users() {
     case $ASK,$MODE in yes,* | *,rehearse | *,dry-run) return ;; esac
     found=$(in_old_databases jobs extensions failing sign-ups) || die "cannot read the triggers on Auth's tables"
     found=$(grep -vxFf <(cat "$here/../accepted-differences" "$stack/accepted-differences" 2>/dev/null) <<<"$found" | sed -n 's/^./    &/p') || true
-    [ -z "$found" ] || die "sign-ups would fail after the move, because these triggers use an extension that is left out:
+    [ -z "$found" ] || die "sign-ups would fail after the move, because these triggers use something that is not moved:
 $found
 Change their functions or disable them in the old database. To continue regardless, run this on a terminal without --yes,
 or add those lines, without indentation, to deploy/gardenos-prod/accepted-differences in your clone"

@@ -237,14 +237,15 @@ failing_sign_ups_stop_the_move() {
         create function helper() returns int language plpgsql as 'begin return queue.send(null); end';
         create function indirect() returns trigger language plpgsql as 'begin perform public.helper(); return new; end';
         create function profile() returns trigger language plpgsql as 'begin insert into public.profiles values (new.id); return new; end';
+        create function token() returns trigger language plpgsql as \$\$begin perform current_setting('app.settings.jwt_secret'); return new; end\$\$;
         create function harmless() returns trigger language plpgsql as \$\$begin
             -- perform queue.send(null);
-            perform from public.profiles; update public.profiles set id = id; return new; end\$\$;
+            perform current_setting('app.settings.jwt_secret', true) from public.profiles; update public.profiles set id = id; return new; end\$\$;
         create trigger announce after insert on profiles for each row execute function direct();
         create trigger farewell after delete on auth.users for each row execute function direct();
         create trigger harmless after insert on auth.users for each row execute function harmless()"
     list_only_databases >/dev/null
-    for name in direct indirect profile; do
+    for name in direct indirect profile token; do
         in_old postgres "create trigger $name after insert on auth.users for each row execute function $name()"
         fails_with "    postgres: trigger $name on auth.users" list_only_databases
         ASK=yes list_only_databases >"$work/changes.log"

@@ -1,5 +1,5 @@
--- Follows jobs.sql and extensions.sql. Finds the functions and jobs that fail without an omitted object, also through other
--- functions. PostgreSQL records no dependencies for their text, so the text is searched.
+-- Follows jobs.sql and extensions.sql. Finds the functions and jobs that fail without an omitted object or the old JWT secret,
+-- also through other functions. PostgreSQL records no dependencies for their text, so the text is searched.
 texts(object, function, text, path) as (
     select 'the function ' || oid::regprocedure, oid, regexp_replace(case prosrc when '' then pg_get_functiondef(oid) else prosrc end, '^\s*--.*', '', 'gn'),
             array_to_string(proconfig, ' ') from pg_proc p
@@ -20,6 +20,7 @@ mentions(classid, objid, schema, name, prefix, suffix) as (
     union all select 'pg_proc'::regclass, function, relnamespace::regnamespace::text, relname::text, format('\m(%s)\s+"?', verbs), '\M' from writes join pg_class on oid = relation),
 reached(object, function, origin, schema, name, prefix, suffix) as (
     select null::text, null::oid, format('%s.%s of %s', schema, name, extname), schema, name, prefix, suffix from lost join mentions using (classid, objid) where prefix = ''
+    union select null, null, 'the setting app.settings.jwt_secret', 'public', 'current_setting', '', $$\s*\(\s*'app\.settings\.jwt_secret'(::text)?\s*\)$$
     union select t.object, t.function, origin, m.schema, m.name, m.prefix, m.suffix from reached r
         join texts t on case when strpos(lower(text), lower(name)) > 0 then text ~* format('%s(\m%s"?\s*\.\s*%s)"?%s%s', prefix, regexp_replace(btrim(schema, '"'), '\W', '.?', 'g'),
             case when schema in ('public', 'extensions') or strpos(path, schema) > 0 then '|(?<![.\w"])' end, regexp_replace(name, '\W', '.', 'g'), suffix) end
