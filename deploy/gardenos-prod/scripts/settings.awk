@@ -11,7 +11,7 @@
 # Only `check` fails, so that backups and alerts continue after a bad edit.
 
 # Unicode's other spaces, which Compose's versions trim differently.
-BEGIN { OTHER_SPACE = "(\302[\205\240]|\342\200[\200-\213\250\251\257]|\343\200\200)" }
+BEGIN { OTHER_SPACE = "(\302[\205\240]|\342\200[\200-\213\250\251\257]|\341\232\200|\342\201\237|\343\200\200)" }
 
 # parse(LINE): sets key, value, quote and comment. Returns what is wrong with the line, or "".
 function parse(line) {
@@ -19,6 +19,7 @@ function parse(line) {
     if (NR == 1) sub(/^\357\273\277/, "", line)
     sub(/\r$/, "", line)
     if (!is_utf8(line)) return "is not in UTF-8: save the file in that encoding"
+    if (line ~ /\r/) return "has a carriage return without a line feed: save the file with Unix or Windows line ends"
     if (line ~ /[\001-\010\013-\037]/) return "has a control character"
     sub(/^[ \t]+/, "", line)
     if (line == "" || line ~ /^#/) return ""

@@ -27,7 +27,8 @@ READABLE = ["{}=plain", "{}=", "{}=8 # two months", "{}=two words  ", "{} = spac
 # Each is the last line of the file.
 UNREADABLE = ["SMTP_HOST", "SMTP_HOST: secret", "SMTP HOST=secret", 'SMTP_PASS="secret', "SMTP_PASS='secret'x", "SMTP_PASS=secret$x",
               'SMTP_PASS="secret${X}"', "SMTP_PASS='secret${X}'", 'SMTP_PASS="secret\\n"', "SMTP_PASS= # secret", "SMTP_PASS=secret\t# x",
-              "SMTP_PASS=secret\u00a0", "SMTP_PASS=secret\rA=b", "SMTP_PASS=secret\udce4", "BACKUP_TYPE=local\nBACKUP_TYPE=s3",
+              "SMTP_PASS=secret\u00a0", "SMTP_PASS=secret\u205f", "SMTP_PASS=\u1680secret",
+              "SMTP_PASS=secret\rA=b", "SMTP_PASS=secret\udce4", "BACKUP_TYPE=local\nBACKUP_TYPE=s3",
               "POSTGRES_DB=\nPOSTGRES_DB=shop", "DATABASE_PORT=5000\nexport DATABASE_PORT=6000"]
 INVALID = ["NODES_MEMORY_MB=4G", "NODES_CPUS=1.5", "MAX_CONNECTIONS=0200", "DATABASE_PORT=70000", "BACKUP_TYPE=S3", "BACKUP_RETENTION_FULL=two",
            "POSTGRES_DB=a/b", "PUBLIC_HOST=https://example.org"]
@@ -74,8 +75,9 @@ class SettingsFile(unittest.TestCase):
         self.write("\ufeff" + "\n".join(line.format(key) for line, key in zip(READABLE, keys, strict=True)))
         service = {"image": "none", "environment": {key: f"${{{key}:-}}" for key in keys}}
         (self.stack / "docker-compose.yml").write_text(yaml.safe_dump({"services": {"one": service}}))
-        # With the real client, which may have Compose 2.
-        config = subprocess.run([self.stack / "scripts/compose", "config"], capture_output=True, text=True, check=True).stdout
+        # With the real client, and a locale that is not UTF-8.
+        config = subprocess.run([self.stack / "scripts/compose", "config"], capture_output=True, encoding="utf-8", check=True,
+                                env=os.environ | {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}).stdout
         wanted = {key: value.replace("$$", "$") for key, value in yaml.safe_load(config)["services"]["one"]["environment"].items()}
         for first in [":", "read_settings"]:
             values = self.shell(f'{first}; for key in {" ".join(keys)}; do setting $key; echo; done').split("\n")
