@@ -14,6 +14,8 @@
 #   EXTENSIONS  extension packages, without "postgresql-15-". The default covers the packaged extensions that Supabase
 #               databases use. gardenos-prod/postgres/extensions lists their SQL names for the deployment.
 #   PGDG        "no" uses only Debian's packages, which lack pgvector for PostgreSQL 15
+#   PGMQ        "no" leaves out pgmq, which comes from PyPI, or from the mirror PIP_INDEX_URL (without TLS, name
+#               it in PIP_TRUSTED_HOST too). Default: as PGDG
 #   BASE_IMAGE  any Debian or Ubuntu
 #   RUST_IMAGE  the build image. If garden-agent is in deploy/prebuilt/, nothing is compiled, and the
 #               base image is enough: --build-arg RUST_IMAGE=debian:bookworm-slim
@@ -117,6 +119,28 @@ HEALTHCHECK --interval=5s --timeout=4s --start-period=60s --retries=3 CMD ["gard
 ENTRYPOINT ["garden-agent"]
 CMD ["/etc/gardenos/agent"]
 
+# ---- pgmq ----------------------------------------------------------------------------------------------
+# pgmq is plain SQL. Debian has no package of it, but its makers ship the extension's script with their Python client.
+# A switchover would empty its one unlogged table, and so end the notifications of all queues.
+FROM base AS pgmq
+ARG PG_MAJOR=15
+ARG PGDG=yes
+ARG PGMQ=$PGDG
+ARG PIP_INDEX_URL
+ARG PIP_TRUSTED_HOST
+WORKDIR /pgmq/usr/share/postgresql/$PG_MAJOR/extension
+# hadolint ignore=DL3008
+RUN [ "$PGMQ" = yes ] || exit 0; \
+    apt-get update; \
+    apt-get install -y --no-install-recommends python3-pip; \
+    rm -rf /var/lib/apt/lists/*; \
+    echo 'pgmq==1.1.4 --hash=sha256:4d9e7aa517295669d46a11d3d13106efbdc738d0e127d84c567b6d4c936e7d1d' >/tmp/wanted; \
+    pip install --no-cache-dir --no-deps --no-compile --ignore-requires-python --require-hashes --target /tmp/client -r /tmp/wanted; \
+    version=$(cat /tmp/client/pgmq/sql/VERSION); \
+    printf '\n%s\n' 'ALTER TABLE pgmq.notify_insert_throttle SET LOGGED, REPLICA IDENTITY FULL;' | \
+        cat /tmp/client/pgmq/sql/pgmq.sql - >"pgmq--$version.sql"; \
+    printf '%s\n' "comment = 'message queues'" "default_version = '$version'" "schema = 'pgmq'" 'superuser = false' >pgmq.control
+
 # ---- a node --------------------------------------------------------------------------------------------
 FROM base AS full
 ARG PG_MAJOR=15
@@ -160,6 +184,7 @@ RUN mkdir -p /etc/postgresql-common; \
     install -d -m 700 -o 15432 -g 15432 /var/lib/postgresql/data; \
     install -d -m 750 -o 15432 -g 15432 /var/lib/pgbackrest /var/log/pgbackrest /var/spool/pgbackrest
 COPY --from=programs /programs/ /
+COPY --from=pgmq /pgmq/ /
 COPY deploy/gardenos-prod/postgres/ /usr/local/share/gardenos/
 ENV PATH=/usr/lib/postgresql/bin:$PATH LANG=en_US.UTF-8 PATRONICTL_CONFIG_FILE=/etc/gardenos/agent
 USER 15432:15432
