@@ -52,7 +52,7 @@ repair_members() {
     # A member that cannot start is dealt with below.
     compose up -d --no-deps --no-recreate "${@:2}" >/dev/null 2>&1 </dev/null || true
     for service in "${@:2}"; do
-        ! wait_until 30 "$1" "${service#*-}" || continue
+        if [ "$(docker container inspect -f '{{.State.Status}}' "$(container "$service")" 2>/dev/null)" = running ] && wait_until 30 "$1" "${service#*-}"; then continue; fi
         say "$service does not work: replacing it first, if it is out of date"
         up "$service"
         # It may need another member that is broken.
@@ -91,7 +91,7 @@ step_nodes() {
     staged || whole || repair_members node_serves postgres-{1,2,3}
     up "${existing[@]}" postgres-1 postgres-2 postgres-3
     until_true 180 "one leader, two standbys that stream" whole
-    staged || "$stack/scripts/upgrade-nodes" 2>&1 </dev/null | sed 's/^==> //; s/^/    /'
+    staged || "$stack/scripts/upgrade-nodes" 2>&1 </dev/null | sed -u 's/^==> //; s/^/    /'
 }
 
 # through PORT DATABASE STATEMENT: runs SQL like an application, with TLS. The password stays off the command line.

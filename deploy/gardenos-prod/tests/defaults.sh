@@ -13,6 +13,8 @@ defaults_checks() {
     chmod 711 "$work"
     between_servers new_tables_are_private &
     wait $! || die "new_tables_are_private has failed"
+    between_servers names_what_stays &
+    wait $! || die "names_what_stays has failed"
     echo "    a new stack publishes no table and takes no sign-up, and the owner of an existing one is asked"
 }
 
@@ -108,4 +110,29 @@ new_tables_are_private() {
     step_grants >/dev/null
     [ "$(granted_to)" = service_role ] || die "after the owner's consent, new tables are granted to $(granted_to)"
     [ "$(in_new postgres "select has_table_privilege('anon', 'earlier', 'insert')")" = t ] || die "an existing table has lost its privileges"
+}
+
+# shellcheck disable=SC2317,SC2034 # for the functions of the host
+names_what_stays() {
+    local file ASK=no
+    # shellcheck source=/dev/null
+    for file in check release undo questions; do source "$project/deploy/gardenos-prod/host/$file.sh"; done
+    leader() { echo new; }
+    in_use() { :; }
+    etcd_is_upgraded() { false; }
+    in_image() { echo hstore.control; }
+    mkdir "$previous"
+    echo 'postgres-1 name id' >"$previous/containers"
+    reports 'they are unknown' show_irreversible
+    in_new postgres "create table auth.schema_migrations as select '1' as version"
+    stored_formats >"$previous/formats"
+    [ -z "$(show_irreversible)" ] || die "a migration of before the update is named"
+    in_new postgres "insert into auth.schema_migrations values ('2'); create table _realtime.schema_migrations as select 3 as version;
+        create extension hstore; create extension citext; create unlogged table empty(n int); create unlogged table \"Today's\" as select 1"
+    reports 'Auth may not work with the tables of these migrations: 2' show_irreversible
+    reports 'Realtime may not work with the tables of these migrations: 3' show_irreversible
+    reports 'the previous image lacks them: citext.' eval 'echo "$(show_irreversible)."'
+    reports "unlogged tables: public.\"Today's\" in postgres (8192 bytes). " ask_about_unlogged
+    sed -i 's/^PostgreSQL .*/PostgreSQL 9/' "$previous/formats"
+    reports 'error: the data has been upgraded to PostgreSQL 15' show_irreversible
 }

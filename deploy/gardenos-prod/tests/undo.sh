@@ -101,7 +101,7 @@ undo_is_interrupted() {
     ! wait "$pid" || die "a killed undo succeeds"
     succeeds "$script" --undo --yes
     expect_said '^==> the update is undone'
-    [[ $(node_events) =~ ^(die\ )?start\ die\ start\ die\ start$ ]] || { cat "$work/events" && die "the nodes were not replaced one at a time, the broken one first"; }
+    [[ $(node_events) =~ ^(die\ )*start\ die\ start\ die\ start$ ]] || { cat "$work/events" && die "the nodes were not replaced one at a time, the broken one first"; }
 }
 
 failed_updates() {
