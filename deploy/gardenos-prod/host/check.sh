@@ -87,10 +87,11 @@ check_old() {
 
 # Find missing extensions early, because the dump could not be restored without them.
 check_extensions() {
-    local missing
+    local missing obstacle
     [ "$WITHOUT_OLD" = no ] || return 0
     missing=$(missing_extensions "$(packaged_extensions)") || return 0
-    [ -z "$missing" ] || finding "$(about_extensions "$missing")"
+    [ -z "$missing" ] || { finding "$(about_extensions "$missing")" && return; }
+    while IFS= read -r obstacle; do finding "$obstacle"; done < <(extension_obstacles)
 }
 
 check_signups() {

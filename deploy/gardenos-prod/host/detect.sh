@@ -37,7 +37,7 @@ propose() {
     ! signups_undecided || SIGN_UPS=closed
 }
 
-packaged_extensions() { cat "$here/../postgres/extensions"; }
+packaged_extensions() { cat "$here/../postgres/extensions" && chosen CUSTOM_EXTENSIONS; }
 
 detect() {
     local version name

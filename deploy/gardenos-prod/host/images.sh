@@ -64,6 +64,8 @@ step_images() {
     done
     docker run --rm --network none --entrypoint gardenctl "$(setting POSTGRES_IMAGE)" backup list --help >/dev/null 2>&1 </dev/null ||
         die "the image $(setting POSTGRES_IMAGE) is of an earlier version, whose agent makes no backups: send a new one with --images FILE, or use --build"
+    # Only now is it known which libraries the image has.
+    [ -z "$(custom_libraries)" ] || "$stack/scripts/configure" </dev/null >/dev/null
     # These images are large, so pull them before the old database is locked.
     [ "$WITHOUT_SUPABASE" = yes ] || pull_supabase
     moving || return 0

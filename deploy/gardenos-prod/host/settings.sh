@@ -126,6 +126,7 @@ step_settings() {
         cron=$(old_cron_database)
         [ "${cron:-$(cron_database)}" = "$(cron_database)" ] || change CRON_DATABASE "$cron"
     fi
+    if moving; then keep_vault_key; fi
     name_ssh_host
     for pair in $(other_ports); do change "${pair%%=*}" "${pair#*=}"; done
     # The old server keeps its port, so the nodes may need other host ports.
