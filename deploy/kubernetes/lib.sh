@@ -3,6 +3,8 @@
 # shellcheck disable=SC2154 # namespace is set by the script
 
 manifests=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd -P)
+# shellcheck source=deploy/kubernetes/volumes.sh
+source "$manifests/volumes.sh"
 
 # query TEMPLATE ARGUMENT...: `kubectl get` in the namespace, with a Go template.
 query() { kubectl --namespace "$namespace" --request-timeout 20s get "${@:2}" -o "go-template=$1"; }
@@ -24,35 +26,54 @@ check_nodes() {
     [ "${#count}" -ge 3 ] || die "the three members need three nodes without taints, and the cluster has ${#count}"
 }
 
-# volumes: prints NAME CLAIM PHASE NODE for each volume that has belonged to the namespace. NODE is empty unless it is local.
-volumes() {
-    query '{{range .items}}{{if .spec.claimRef}}{{.spec.claimRef.namespace}} {{.metadata.name}} {{.spec.claimRef.name}} {{.status.phase}}
-        {{- with .spec.nodeAffinity}}{{range .required.nodeSelectorTerms}}{{range .matchExpressions}}
-        {{- if eq .key "kubernetes.io/hostname"}} {{index .values 0}}{{end}}{{end}}{{end}}{{end}}{{"\n"}}{{end}}{{end}}' persistentvolumes |
-        awk -v namespace="$namespace" '$1 == namespace && $3 ~ /^data-(etcd|postgres)-[0-9]+$/ {print $2, $3, $4, $5}'
+# in_pod POD COMMAND...
+in_pod() { kubectl --namespace "$namespace" --request-timeout 20s exec "$1" -- "${@:2}" </dev/null; }
+
+ready_members() {
+    # shellcheck disable=SC2016 # a variable of the template
+    query '{{range .items}}{{$pod := .metadata.name}}{{range .status.conditions}}
+        {{- if and (eq .type "Ready") (eq .status "True")}}{{$pod}}{{"\n"}}{{end}}{{end}}{{end}}' pods -l app=postgres
 }
 
-# reserve_volumes: the volumes of deleted claims remain, but new claims would get empty ones. This reserves each for the
-# next claim of its name.
-reserve_volumes() {
-    local orphans twice volume
-    orphans=$(volumes | awk '$3 == "Bound" {bound[$2]} {line[NR] = $0; claim[NR] = $2} END {for (n in line) if (!(claim[n] in bound)) print line[n]}')
-    twice=$(cut -d ' ' -f 2 <<<"$orphans" | sort | uniq -d)
-    [ -z "$twice" ] || die "several volumes have belonged to ${twice//$'\n'/, }: delete the outdated ones from \`kubectl get pv\`"
-    while read -r volume _; do
-        [ -n "$volume" ] || continue
-        kubectl patch persistentvolume "$volume" -p '{"spec": {"claimRef": {"uid": null, "resourceVersion": null}}}' >/dev/null </dev/null
-        say "the volume $volume is used again"
-    done <<<"$orphans"
+# leader_pod: fails unless there is a running leader.
+leader_pod() {
+    local pod
+    for pod in $(ready_members); do
+        ! in_pod "$pod" gardenctl list -f tsv | awk -F '\t' '$4 == "Leader" && $5 == "running" {print $2}' | grep . || return 0
+    done
+    return 1
 }
 
+# namespace_of DIR
+namespace_of() { sed -n 's/^namespace: *//p' "$1/kustomization.yaml" | grep . || die "$1/kustomization.yaml has no line 'namespace:'"; }
+
+# private_directory PATH: hidden from other users and from git, with all files that are put there later.
+private_directory() {
+    mkdir -p "$1"
+    chmod 700 "$1"
+    echo '*' >"$1/.gitignore"
+}
+
+# keep_clients: an update must not lock the applications out.
+keep_clients() {
+    local open
+    open=$(query '{{range .spec.ingress}}{{if not .from}}open{{end}}{{end}}' networkpolicy haproxy --ignore-not-found)
+    [ -z "$open" ] || kubectl --namespace "$namespace" apply -f "$manifests/all-clients.yaml" >/dev/null
+    open=$(query open networkpolicy all-clients --ignore-not-found)
+    [ -z "$open" ] || echo "warning: every pod may still connect, as in version 0.5.0. After \`kubectl apply\`, run" \
+        "\`kubectl label namespace NAME client.gardenos/$namespace=true\` for each application, and \`kubectl -n $namespace delete networkpolicy all-clients\`" >&2
+}
+
+# create_namespace: after find_data. Without data, it permits the first start, so the caller must have decided on that.
 create_namespace() {
     local phase
     phase=$(query '{{.status.phase}}' namespace "$namespace" --ignore-not-found)
     [ "$phase" != Terminating ] || die "the namespace $namespace is still being deleted: wait for that"
-    reserve_volumes
+    [ "$data" = none ] || reserve_volumes
     [ -n "$phase" ] || kubectl create namespace "$namespace" >/dev/null
     kubectl label namespace "$namespace" --overwrite pod-security.kubernetes.io/enforce=restricted >/dev/null
+    [ "$data" != none ] || permit_first_start
+    keep_clients
 }
 
 # address_prefix WANTED: prints the first three numbers of the Services' addresses. By default, they stay, or else are the
@@ -80,7 +101,7 @@ copy_manifests() {
     local part
     for part in "${@:3}"; do
         cp -r "$manifests/$part" "$1"
-        sed -i "s/\b10\.43\.0\./$2./g" "$1/$part"/*.yaml
+        sed -i "s/\b10\.43\.0\./$2./g; s|client\.gardenos/garden\b|client.gardenos/$namespace|" "$1/$part"/*.yaml
     done
 }
 

@@ -14,6 +14,8 @@ spec:
   template:
     metadata: {labels: {app: etcd}}
     spec:
+      # A full disk must not keep the pod from its volume.
+      tolerations: [{key: node.kubernetes.io/disk-pressure, operator: Exists}]
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -56,15 +58,17 @@ spec:
         - {name: data, mountPath: /var/lib/etcd}
         - {name: certs, mountPath: /etc/gardenos/certs}
         - {name: scripts, mountPath: /scripts}
+        - {name: first-start, mountPath: /first-start}
       volumes:
       - {name: certs, secret: {secretName: etcd-certs, defaultMode: 0440}}
       - {name: scripts, configMap: {name: start-etcd}}
+      - {name: first-start, secret: {secretName: first-start, optional: true, items: [{key: namespace, path: namespace}]}}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata: {name: etcd}
 spec:
-  maxUnavailable: 1
+  minAvailable: 2
   selector: {matchLabels: {app: etcd}}
 ---
 apiVersion: v1

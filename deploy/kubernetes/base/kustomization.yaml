@@ -6,3 +6,4 @@ resources: [storage.yaml, etcd.yaml, postgres.yaml, haproxy.yaml, network.yaml]
 components: [../pods]
 configMapGenerator:
 - {name: start-etcd, files: [start-etcd]}
+- {name: start-postgres, files: [start-postgres]}

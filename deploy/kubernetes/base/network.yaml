@@ -1,4 +1,5 @@
-# Other namespaces reach only HAProxy's ports for writes and reads, and only the members reach etcd.
+# Namespaces with the clients' label reach HAProxy's ports for writes and reads, and only the members reach etcd.
+# ../prepare puts the cluster's namespace into that label.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata: {name: namespace}
@@ -24,4 +25,5 @@ metadata: {name: haproxy}
 spec:
   podSelector: {matchLabels: {app: haproxy}}
   ingress:
-  - ports: [{port: 5000}, {port: 5001}]
+  - from: [{namespaceSelector: {matchLabels: {client.gardenos/garden: "true"}}}]
+    ports: [{port: 5000}, {port: 5001}]

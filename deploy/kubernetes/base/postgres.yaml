@@ -19,6 +19,8 @@ spec:
     spec:
       # A stop includes a checkpoint and a switchover.
       terminationGracePeriodSeconds: 120
+      # A full disk must not keep the pod from its volume.
+      tolerations: [{key: node.kubernetes.io/disk-pressure, operator: Exists}]
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -27,6 +29,7 @@ spec:
       - name: postgres
         image: gardenos/postgres:15
         imagePullPolicy: Never
+        command: [bash, /start/start-postgres]
         securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
         # A limit on the CPU would also delay the renewal of the lease.
         resources: {requests: {cpu: 250m, memory: 512Mi}}
@@ -46,6 +49,8 @@ spec:
         - {name: socket, mountPath: /var/run/postgresql}
         - {name: shm, mountPath: /dev/shm}
         - {name: tmp, mountPath: /tmp}
+        - {name: start, mountPath: /start}
+        - {name: first-start, mountPath: /first-start}
       volumes:
       - {name: config, secret: {secretName: postgres-config, defaultMode: 0440}}
       - {name: certs, secret: {secretName: postgres-certs, defaultMode: 0440}}
@@ -54,12 +59,14 @@ spec:
       - {name: socket, emptyDir: {medium: Memory}}
       - {name: shm, emptyDir: {medium: Memory}}
       - {name: tmp, emptyDir: {}}
+      - {name: start, configMap: {name: start-postgres}}
+      - {name: first-start, secret: {secretName: first-start, optional: true, defaultMode: 0440}}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata: {name: postgres}
 spec:
-  maxUnavailable: 1
+  minAvailable: 2
   selector: {matchLabels: {app: postgres}}
 ---
 apiVersion: v1

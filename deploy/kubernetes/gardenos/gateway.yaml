@@ -36,4 +36,6 @@ metadata: {name: gateway}
 spec:
   podSelector: {matchLabels: {app: gateway}}
   ingress:
-  - ports: [{port: 8000}]
+  # ./prepare puts KUBERNETES_BALANCER here.
+  - from: [{ipBlock: {cidr: 192.0.2.0/32}}, {namespaceSelector: {matchLabels: {client.gardenos/garden: "true"}}}]
+    ports: [{port: 8000}]

@@ -21,6 +21,8 @@ patches:
           - {ip: 10.43.0.112, hostnames: [postgres-2]}
           - {ip: 10.43.0.113, hostnames: [postgres-3]}
           - {ip: 10.43.0.120, hostnames: [haproxy]}
+          # The kubelet evicts all other pods from a nearly full disk, which frees none of the database.
+          priorityClassName: system-cluster-critical
           automountServiceAccountToken: false
           enableServiceLinks: false
           securityContext:

@@ -65,22 +65,40 @@ reconnect() { on "$1" sh -c 'iptables -t raw -F PREROUTING && iptables -t mangle
 ready_nodes() { [ "$(kubectl get nodes --no-headers | grep -cw Ready)" = "$1" ]; }
 is_not_ready() { kubectl get node "$1" --no-headers | grep -w NotReady; }
 
-# The stack's own CA signs the certificate of S3.
 start_cluster() {
     local machine
     mkdir -p "$work/shared/images"
     docker build -q -t gardenos/test-machine:1 "$project/deploy/kubernetes/tests" >/dev/null
     printf 'FROM debian:bookworm-slim\nUSER 65535\nENTRYPOINT ["sleep", "infinity"]\n' | docker build -q -t gardenos/test-pause:1 - >/dev/null
-    docker save -o "$work/shared/images/base.tar" gardenos/test-pause:1 "$@"
-    openssl req -new -newkey rsa:2048 -nodes -keyout "$work/shared/s3.key" -subj /CN=s3.gardenos.test 2>/dev/null |
-        openssl x509 -req -CA "$stack/certs/ca/current.crt" -CAkey "$stack/certs/ca/ca.key" -days 2 -set_serial 1 \
-            -extfile <(echo subjectAltName=DNS:s3.gardenos.test) -out "$work/shared/s3.crt" 2>/dev/null
+    docker save -o "$work/shared/images/base.tar" gardenos/{test-pause:1,postgres:15,etcd:1,haproxy:1}
     docker network create --internal --subnet 10.40.0.0/14 "$network" >/dev/null
     for machine in control admin s3 node1 node2; do create_machine "$machine"; done
     await 600 "two nodes are ready" ready_nodes 2
     refuses 'need three nodes' 'deploy/kubernetes/prepare my-garden'
     create_machine node3
     await 600 "three nodes are ready" ready_nodes 3
+}
+
+# import_images ARCHIVE IMAGE...: on the present nodes, and on later ones.
+import_images() {
+    local node
+    docker save -o "$work/shared/images/$1.tar" "${@:2}"
+    for node in node{1,2,3}; do on "$node" ctr -n k8s.io images import "/shared/images/$1.tar" >/dev/null; done
+}
+
+# forget_free_volumes NODE: a provisioner would have no unused volumes on a lost disk.
+forget_free_volumes() {
+    kubectl get pv -l "node=$1" --no-headers | awk '$5 == "Available" {print $1}' | xargs -r docker exec "$network-admin" kubectl delete pv >/dev/null
+}
+
+# on_disk NODE COMMAND: changes the disk of a node that is off.
+on_disk() { docker run --rm --pull never --network none --volumes-from "$network-$1" debian:bookworm-slim sh -ec "$2"; }
+
+# reinstall NODE: it keeps only its name and the images.
+reinstall() {
+    forget_free_volumes "$1"
+    on_disk "$1" 'rm -rf /var/volumes /var/lib/kubelet'
+    power_on "$1"
 }
 
 # ---- the members ---------------------------------------------------------------------------------------------
@@ -95,6 +113,7 @@ members() {
 }
 leading_pod() { members | awk '$2 == "Leader" && $3 == "running" {print $1}' | grep .; }
 node_of() { kubectl get pod "$1" -o 'jsonpath={.spec.nodeName}'; }
+member_on() { kubectl get pods -l app=postgres --field-selector "spec.nodeName=$1" -o 'jsonpath={.items[0].metadata.name}'; }
 query_leader() { kubectl exec "$(leading_pod)" -- psql -XAtq -v ON_ERROR_STOP=1 -U postgres -c "$1"; }
 
 # is_whole: all pods are ready, and both standbys vote.
@@ -108,19 +127,14 @@ is_whole() {
 # lead_on NODE
 lead_on() {
     local pod
-    pod=$(kubectl get pods -l app=postgres --field-selector "spec.nodeName=$1" -o 'jsonpath={.items[0].metadata.name}')
+    pod=$(member_on "$1")
     [ "$(leading_pod)" != "$pod" ] || return 0
     kubectl exec "$pod" -- gardenctl switchover --candidate "$pod" --force >"$work/last" 2>&1 || die "the switchover fails: $(cat "$work/last")"
     await 120 "$pod on $1 is the leader" is_whole >/dev/null
 }
 
 # new_image: another tag of the nodes' image, on all nodes.
-new_image() {
-    docker tag gardenos/postgres:15 gardenos/postgres:15-2
-    printf '%s\n' node{1,2,3} | xargs -I % docker exec "$network-%" ctr -n k8s.io images tag --force docker.io/gardenos/postgres:15{,-2} >/dev/null
-    docker save -o "$work/shared/images/base.tar" gardenos/test-pause:1 "${all_images[@]}" gardenos/postgres:15-2
-    docker rmi gardenos/postgres:15-2 >/dev/null
-}
+new_image() { printf '%s\n' node{1,2,3} | xargs -I % docker exec "$network-%" ctr -n k8s.io images tag --force docker.io/gardenos/postgres:15{,-2} >/dev/null; }
 
 all_run_new_image() {
     [ "$(kubectl get pods -l app=postgres -o 'jsonpath={.items[*].spec.containers[0].image}')" = "$(echo gardenos/postgres:15-2{,,})" ]
@@ -132,12 +146,37 @@ replace_node3() {
     await 120 "node3 is not ready" is_not_ready node3
     typed "$(block "$1" 'Replace a lost server')"
     docker rm -fv "$network-node3" >/dev/null
-    # A provisioner would have no unused volumes on the lost disk.
-    kubectl get pv -l node=node3 --no-headers | awk '$5 == "Available" {print $1}' | xargs -r docker exec "$network-admin" kubectl delete pv >/dev/null
+    forget_free_volumes node3
     create_machine node3
     await 600 "node3 is ready" ready_nodes 3
+    new_image
+    check_replacement "$1"
+}
+
+# check_replacement PAGE
+check_replacement() {
     typed "$(block "$1" 'Replace a lost server' 2)"
     [ "$(grep -c 'is healthy' "$work/typed")" = 3 ] || die "etcd does not have three healthy members: $(cat "$work/typed")"
+}
+
+has_log() { kubectl logs "$1" | grep -- "$2"; }
+
+# creates_nothing NUMBER...: these members must stay empty. Without a guard, a first start takes about 40 s.
+creates_nothing() {
+    local n
+    for n in "$@"; do await 180 "postgres-$n runs" kubectl exec "postgres-$n" -- true >/dev/null; done
+    sleep 45
+    for n in "$@"; do
+        kubectl exec "postgres-$n" -- test ! -e /var/lib/postgresql/data/pgdata/PG_VERSION || die "postgres-$n has a new database, or does not run"
+        has_log "postgres-$n" 'creates no database' >/dev/null || die "postgres-$n does not say why it waits"
+    done
+    echo "    the members $* have no database after 45 s"
+}
+
+# apply_without_prepare DIR: as GitOps does after the namespace was deleted.
+apply_without_prepare() {
+    typed "kubectl delete namespace $namespace; kubectl create namespace $namespace; kubectl apply -k $1"
+    creates_nothing 1 2 3
 }
 
 # forget_data: as if all servers were lost.

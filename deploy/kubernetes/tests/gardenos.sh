@@ -8,7 +8,7 @@ prepare=deploy/kubernetes/gardenos/prepare
 subscribers=(subscriber-{1,2,3})
 backups_in_s3=(BACKUP_TYPE=s3 BACKUP_S3_ENDPOINT=s3.gardenos.test:8443 BACKUP_S3_REGION=us-east-1 BACKUP_S3_BUCKET=backups BACKUP_S3_KEY=anybody
     BACKUP_S3_KEY_SECRET=anything BACKUP_S3_CA_FILE=/etc/gardenos/certs/ca.crt 'COMPOSE_PROFILES=etcd3,supabase' NODES_MEMORY_MB=3000 DISABLE_SIGNUP=false)
-for_three_servers=(STORAGE_S3_ENDPOINT=http://s3.gardenos.test:8333 STORAGE_S3_BUCKET=uploads STORAGE_S3_KEY=anybody STORAGE_S3_KEY_SECRET=anything
+for_three_servers=(STORAGE_S3_ENDPOINT=http://s3.gardenos.test:8333 STORAGE_S3_BUCKET=uploads STORAGE_S3_KEY=storage STORAGE_S3_KEY_SECRET=of-storage
     STORAGE_REGION=us-east-1 KUBERNETES_BALANCER=10.40.0.30)
 
 # edit_settings STACK KEY=VALUE...
@@ -36,10 +36,16 @@ drift() {
 
 # ---- the users -----------------------------------------------------------------------------------------------
 
-users() { on admin env "ANON_KEY=$(new_setting ANON_KEY)" "SERVICE_ROLE_KEY=$(new_setting SERVICE_ROLE_KEY)" deploy/kubernetes/tests/clients.py "$1" /shared/ledger "${@:2}"; }
+users() {
+    # shellcheck disable=SC2016 # for that shell
+    on admin env "ANON_KEY=$(new_setting ANON_KEY)" "SERVICE_ROLE_KEY=$(new_setting SERVICE_ROLE_KEY)" \
+        sh -c '[ "$1" != run ] || echo $$ >/run/users.pid; exec "$0" "$@"' deploy/kubernetes/tests/clients.py "$1" /shared/ledger "${@:2}"
+}
 now() { date +%s.%3N; }
 
-stop_users() { on admin pkill -f 'clients.py run' || true; }
+# stop_process MACHINE NAME: one that has written /run/NAME.pid.
+stop_process() { on "$1" sh -c "[ ! -e /run/$2.pid ] || kill \$(cat /run/$2.pid); rm -f /run/$2.pid"; }
+stop_users() { stop_process admin users; }
 start_users() {
     stop_users
     rm -f "$work/shared/ledger"
@@ -84,6 +90,10 @@ gardenos_empty() {
         refuses 'backups of BACKUP_S3_BUCKET cannot be read: NoSuchBucket' $prepare
         in_bucket backups -X PUT
     fi
+    edit_settings "$new_stack" STORAGE_S3_KEY=anybody STORAGE_S3_KEY_SECRET=anything
+    refuses 'also opens the bucket of the backups' $prepare
+    edit_settings "$new_stack" "${for_three_servers[@]}"
+    refuses 'curl 7.81.0 cannot sign' "curl() { echo curl 7.81.0; }; export -f curl; $prepare"
     typed "$(block $page 'A new stack' 2)"
     typed "$(block $page 'Start and check')"
     await 120 "the stack is whole" is_whole
@@ -91,8 +101,15 @@ gardenos_empty() {
     echo "    three copies of Auth have migrated a new database without a restart"
     on admin $prepare >/dev/null
     ! on admin kubectl diff -k deploy/gardenos-prod/runtime/kubernetes | grep '^[+-]' || die "a second run changes the manifests"
+    [ "$(kubectl get networkpolicy gateway -o 'jsonpath={.spec.ingress[*].from[0].ipBlock.cidr}')" = 10.40.0.30/32 ] || die "the gateway does not admit the balancer"
+    query_leader 'create table kept as select 7 n'
+    apply_without_prepare deploy/gardenos-prod/runtime/kubernetes
+    typed "$prepare; $(block $page 'Start and check' | grep -v 'backup verify')"
+    [ "$(query_leader 'table kept')" = 7 ] || die "a late prepare has not brought the data back"
     forget_data
     refuses 'restore them with --from' $prepare
+    edit_settings "$new_stack" "BACKUP_S3_PATH=/mistyped"
+    refuses 'have been used before' $prepare
 }
 
 old_compose() { "$stack/scripts/compose" "$@" >"$work/compose.log" 2>&1 </dev/null || die "Compose fails: $(tail "$work/compose.log")"; }
@@ -194,7 +211,11 @@ fail_over() {
 # delay_s3 -A|-D: adds or deletes the delay. Open connections are reset.
 delay_s3() {
     local port
-    if [ "$1" = -A ]; then docker exec --detach "$network-s3" /clone/deploy/kubernetes/tests/delay.py 8333 8443; else on s3 pkill -f delay.py; fi
+    if [ "$1" = -A ]; then
+        docker exec --detach "$network-s3" sh -c 'echo $$ >/run/delay.pid; exec /clone/deploy/kubernetes/tests/delay.py 8333 8443'
+    else
+        stop_process s3 delay
+    fi
     for port in 8333 8443; do on s3 iptables -t nat "$1" PREROUTING -p tcp --dport "$port" -j REDIRECT --to-ports $((port + 1)); done
     on s3 conntrack -F 2>/dev/null
     await 30 "S3 responds" in_bucket '' -o /dev/null -w '%{time_total}' >/dev/null
@@ -288,15 +309,13 @@ gardenos_loss() {
     await 120 "the last commit is archived" is_archived "$(query_leader 'select pg_walfile_name(pg_switch_wal())')"
     forget_data
     typed 'kubectl create namespace gardenos; kubectl apply -k deploy/gardenos-prod/runtime/kubernetes'
-    await 180 "no member creates a database" refuses_bootstrap
+    creates_nothing 1 2 3
 }
 
 gardenos_recovery() {
     namespace=gardenos
-    forget_data
     refuses 'the backups of a later cluster' "$prepare --from $(secret BACKUP_S3_PATH)"
     restore_from "$(new_setting BACKUP_S3_PATH)" 'All three servers are lost' 1
 }
 
 is_archived() { [ "$(query_leader "select last_archived_wal >= '$1' from pg_stat_archiver")" = t ]; }
-refuses_bootstrap() { kubectl logs -l app=postgres --tail 200 | grep -c 'is not restored again'; }
