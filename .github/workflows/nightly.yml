@@ -76,6 +76,7 @@ jobs:
           - deploy-late-kills
           - deploy-rollback
           - deploy-lost-connection
+          - deploy-undo
           - deploy-earlier-release
           - deploy-lost-server
           - deploy-defaults

@@ -5,7 +5,7 @@
 # shellcheck disable=SC2034 # for that script
 declare -A long_groups=(
     [seeds]='new-schedules properties fuzz-proto fuzz-agent random-faults stories'
-    [stack-deployment]='deploy-early-kills deploy-late-kills deploy-rollback deploy-lost-connection deploy-earlier-release deploy-lost-server deploy-defaults'
+    [stack-deployment]='deploy-early-kills deploy-late-kills deploy-rollback deploy-lost-connection deploy-undo deploy-earlier-release deploy-lost-server deploy-defaults'
 )
 long_groups[containers]="stack-hosts ${long_groups[stack-deployment]} stack-services stack-faults stack-operations packages package-pages debian-13"
 # shellcheck disable=SC2034,SC2206 # for that script; the groups are split on purpose
@@ -172,6 +172,7 @@ long_deploy_early_kills() { in_containers './deploy/gardenos-prod/test-deploy --
 long_deploy_late_kills() { in_containers './deploy/gardenos-prod/test-deploy --only late_kills'; }
 long_deploy_rollback() { in_containers './deploy/gardenos-prod/test-deploy --only rollback'; }
 long_deploy_lost_connection() { in_containers './deploy/gardenos-prod/test-deploy --only lost_connection'; }
+long_deploy_undo() { in_containers './deploy/gardenos-prod/test-deploy --only undo'; }
 long_deploy_earlier_release() { in_containers './deploy/gardenos-prod/test-deploy --only earlier_release'; }
 long_deploy_lost_server() { in_containers './deploy/gardenos-prod/test-deploy --only lost_server'; }
 long_deploy_defaults() { in_containers './deploy/gardenos-prod/test-deploy --only only_the_host'; }
