@@ -228,7 +228,7 @@ pub async fn reload(session: &Session, args: Reload) -> CtlResult<()> {
         }
         if answer.status.as_u16() == 401 {
             console::hint(&format!(
-                "if the password was changed, the agent expects the old one until it has reloaded: run `systemctl reload garden-agent` on {name}"
+                "if the password was changed, the agent expects the old one until it has reloaded: run `systemctl reload garden-agent` on {name}, or send its agent SIGHUP"
             ));
         }
     }
