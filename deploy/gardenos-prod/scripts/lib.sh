@@ -202,6 +202,28 @@ in_etcd() {
 cluster_key() { in_etcd get --print-value-only "/service/gardenos/$1"; }
 forget_cluster() { in_etcd del --prefix /service/gardenos/ >/dev/null; }
 
+# remember_config: call it before forget_cluster, so that the next cluster starts with what `gardenctl edit-config` has
+# set. Its slots wait for apply_config, or their consumers would receive all restored rows as new ones.
+remember_config() {
+    local n config
+    # After an interruption, etcd has the configuration of an incomplete cluster.
+    config=$(cat "$stack/runtime/kept-config.json" 2>/dev/null) || config=$(cluster_key config)
+    [ -n "$config" ] || return 0
+    place "$stack/runtime/kept-config.json" 600 <<<"$config" >/dev/null
+    config=$(/usr/bin/python3 -c 'import json, sys
+later = {"pause", "slots", "permanent_slots", "permanent_replication_slots"}
+print(json.dumps({"bootstrap": {"dcs": {key: value for key, value in json.load(sys.stdin).items() if key not in later}}}, ensure_ascii=False))' <<<"$config")
+    for n in 1 2 3; do place "$stack/runtime/postgres-$n/55-kept-config.yml" 640 <<<"$config" >/dev/null; done
+}
+
+# apply_config LEADER_CONTAINER: stores the remembered configuration exactly, without the defaults of a new cluster.
+apply_config() {
+    [ -e "$stack/runtime/kept-config.json" ] || return 0
+    docker exec -i "$1" gardenctl edit-config gardenos --force --quiet --replace - <"$stack/runtime/kept-config.json" >/dev/null ||
+        die "the cluster does not accept its configuration, which is in $stack/runtime/kept-config.json"
+    rm -f "$stack"/runtime/postgres-[123]/55-kept-config.yml "$stack/runtime/kept-config.json"
+}
+
 # leader: prints the service name of the node that leads; fails when there is none.
 leader() {
     local n
@@ -258,6 +280,9 @@ whole() {
     done
     return 1
 }
+
+# image_major IMAGE: prints its major version of PostgreSQL.
+image_major() { docker run --rm --network none --entrypoint postgres "$1" --version </dev/null | sed -E 's/^[^0-9]*([0-9]+).*/\1/'; }
 
 # connection_limit N: prints max_connections of node N.
 connection_limit() { docker exec "$(container "postgres-$1")" psql -U postgres -XAtq -d postgres -c 'show max_connections' </dev/null; }

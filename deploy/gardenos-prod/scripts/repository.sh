@@ -41,6 +41,7 @@ repository_info() {
 # end_bootstrap LEADER_CONTAINER: a cluster from a backup only reads the repository of the lost one, until it takes over.
 end_bootstrap() {
     docker exec "$1" gardenctl backup take-over --force </dev/null || die "the new cluster cannot write to the repository; correct the cause, and run scripts/restore-cluster again"
+    apply_config "$1"
     rm "$stack"/runtime/postgres-[123]/50-restore.yml
 }
 

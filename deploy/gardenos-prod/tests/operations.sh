@@ -199,23 +199,41 @@ major_upgrade() {
     # As after a migration from Supabase with an earlier release.
     sql 5000 "create role moved; grant anon to moved granted by supabase_admin; grant all on all functions in schema extensions to moved"
     sql 5000 "create extension pg_cron schema extensions; select cron.schedule('0 3 1 1 *', 'select 1')" >/dev/null
+    edit_config --pg max_locks_per_transaction=99 --pg log_min_duration_statement=1234 --set maximum_lag_on_failover=null \
+        --set 'slots.feed={"type": "logical", "database": "shop", "plugin": "test_decoding"}'
+    psql -XAtq "$(dsn 5000) dbname=shop" -c 'create table items as select 1 as n'
     upgrade_is_tried_first
     use_s3
     "$stack/scripts/backup" check >"$work/backup.log"
     upgraded
     sql 5000 "create table of_17()"
-    "$stack/scripts/upgrade-major" --back 2>&1 | sed 's/^/    /'
-    wait_for 60 "port 5000 accepts writes" writable
-    [[ $(sql 5000 'show server_version') == 15.* ]] || die "not the old version"
-    [ -z "$(sql 5000 "select to_regclass('of_17')")" ] || die "not the old data"
-    none_lost
+    goes_back
     "$stack/scripts/backup" check >"$work/backup.log" || die "the old version does not return to its repository in S3"
     settings_are BACKUP_TYPE=local
     upgraded
+    edit_config --set slots.feed=null
     "$stack/scripts/upgrade-major" --done | sed 's/^/    /'
     docker exec gardenos-postgres-1-prod gardenctl switchover gardenos --force >/dev/null
     wait_for 60 "the cluster is healthy after a switchover" whole
     "$stack/scripts/backup" check >"$work/backup.log" 2>&1 || { tail "$work/backup.log" && die "the archive does not work"; }
+}
+
+edit_config() { docker exec gardenos-postgres-1-prod gardenctl edit-config gardenos --force --quiet "$@" >/dev/null; }
+shown_config() { docker exec gardenos-postgres-1-prod gardenctl show-config gardenos; }
+
+# With a configuration and passwords that have changed since the upgrade.
+goes_back() {
+    local config
+    edit_config --pg log_min_duration_statement=4321
+    config=$(shown_config)
+    quietly "$stack/scripts/rotate-secrets"
+    declined 'gives up all writes since the upgrade of 20.* (about [1-9][0-9]* transactions' upgrade-major --back
+    hung_up_at 'without them?' upgrade-major --back
+    wait_for 60 "port 5000 accepts writes" writable
+    [[ $(sql 5000 'show server_version') == 15.* ]] || die "not the old version"
+    [ -z "$(sql 5000 "select to_regclass('of_17')")" ] || die "not the old data"
+    diff <(echo "$config") <(shown_config) || die "the way back changes the configuration"
+    none_lost
 }
 
 # PostgreSQL 17 has no adminpack.
@@ -229,9 +247,22 @@ upgrade_is_tried_first() {
     sql 5000 'drop extension adminpack'
 }
 
+has_feed() { [ "$(sql 5000 "select count(*) from pg_replication_slots where slot_name = 'feed' and confirmed_flush_lsn is not null")" = 1 ]; }
+
 upgraded() {
-    "$stack/scripts/upgrade-major" gardenos/postgres:17 2>&1 | sed 's/^/    /'
+    local config
+    config=$(shown_config)
+    # This client bypasses HAProxy.
+    client writer writer --dsn "$(dsn $((5431 + $(leader))))" --ledger "$(ledger)" --first "$(($(first) + 1000))"
+    wait_for 60 "a client writes to the leader's own port" acknowledged_after "$(first)"
+    hung_up_at 'blocking client access' upgrade-major gardenos/postgres:17
+    finish writer
     wait_for 60 "port 5000 accepts writes" writable
+    diff <(echo "$config") <(shown_config) || die "the upgrade changes the configuration"
+    [ "$(sql 5000 'show max_locks_per_transaction')" = 99 ] || die "a parameter of edit-config is not in force"
+    wait_for 60 "the declared slot exists" has_feed
+    [ "$(psql -XAtq "$(dsn 5000) dbname=shop" -c "select count(*) from pg_logical_slot_peek_changes('feed', null, null) where data like '%items%'")" = 0 ] ||
+        die "a consumer would receive the restored rows again"
     [[ $(sql 5000 'show server_version') == 17.* ]] || die "not the new version"
     [ "$(sql 5000 "select nextval('numbers')")" -gt 500 ] || die "the sequence was reset"
     [ "$(sql 5000 'select count(*) from cron.job')" = 1 ] || die "the job of pg_cron is missing"

@@ -4,6 +4,8 @@
 
 backups() {
     local moment rows
+    start_writer
+    finish writer
     "$stack/scripts/backup" full >"$work/backup.log" 2>&1 || { tail "$work/backup.log" && die "the backup fails"; }
     "$stack/scripts/backup" check >>"$work/backup.log" 2>&1 || { tail "$work/backup.log" && die "the check fails"; }
     sql 5000 "create table pitr(t text); insert into pitr values ('kept')" 
@@ -34,6 +36,28 @@ backups() {
         die "not from the repository"
     echo "    it came from the repository"
     sql 5000 "drop table pitr"
+}
+
+# A segment is missing from the archive, so only --accept-short restores its end.
+short_archive() {
+    local name segment
+    sql 5000 'create table chapters(name text)'
+    quietly "$stack/scripts/backup" diff
+    for name in a b c; do
+        sql 5000 "insert into chapters values ('$name')"
+        [ "$name" != b ] || segment=$(sql 5000 'select pg_walfile_name(pg_current_wal_lsn())')
+        quietly "$stack/scripts/backup" check
+    done
+    docker exec gardenos-postgres-1-prod find /var/lib/pgbackrest/archive -name "$segment-*" -print -delete | grep -q . || die "$segment is not archived"
+    ! "$stack/scripts/restore-cluster" --yes >"$work/restore.log" 2>&1 || die "a restore ends at a gap without --accept-short"
+    grep -e --accept-short "$work/restore.log" | sed 's/^/    /' || { cat "$work/restore.log" && die "the option is not named"; }
+    declined 'last restored' restore-cluster --accept-short
+    [ "$(chapters)" = abc ] || die "a refused restore has changed the data"
+    hung_up_at 'Stopping the cluster' restore-cluster --accept-short
+    [ "$(chapters)" = a ] || die "the database has the chapters '$(chapters)', not those before the gap"
+    none_lost
+    quietly "$stack/scripts/restore-cluster" --finish --yes
+    sql 5000 'drop table chapters'
 }
 
 # use_s3: an S3 server whose certificate is from the stack's CA.

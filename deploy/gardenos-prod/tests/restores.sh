@@ -51,6 +51,16 @@ drill_finds() {
     grep -qx "$1" "$work/quiet.log" || die "the drill follows another timeline: $(cat "$work/quiet.log")"
 }
 
+# declined TEXT SCRIPT [ARGUMENT...]: the script must print the text and ask, and a no must leave the server running.
+declined() {
+    local before
+    before=$(sql 5000 'select pg_postmaster_start_time()')
+    ! "$stack/scripts/$2" "${@:3}" <<<no >"$work/declined.log" 2>&1 || die "${*:2} succeeds without a yes"
+    grep -qF '[y/N]' "$work/declined.log" || { cat "$work/declined.log" && die "${*:2} does not ask"; }
+    grep -- "$1" "$work/declined.log" | sed 's/^/    /' || { cat "$work/declined.log" && die "${*:2} does not name what is lost"; }
+    [ "$before" = "$(sql 5000 'select pg_postmaster_start_time()')" ] || die "${*:2} has touched the database after a no"
+}
+
 # The way to get a single table back, with the commands that the drill prints.
 drill_keeps_table() {
     local dump removal
@@ -78,6 +88,12 @@ interrupted_at() {
     kill -INT -- "-$pid"
     ! wait "$pid" || die "a restore succeeds although it was interrupted at '$1'"
     echo "    interrupted at: $1"
+}
+
+# hung_up_at TEXT SCRIPT [ARGUMENT...]: says yes, and closes the terminal when the script prints this text.
+hung_up_at() {
+    quietly /usr/bin/python3 "$stack/tests/terminal.py" "$1" "$stack/scripts/$2" "${@:3}"
+    echo "    $2 has finished, although its terminal was closed at: $1"
 }
 
 restores() {
@@ -108,7 +124,9 @@ restores() {
     refuses_time '2999-01-01 00:00' 'in the future'
     refuses_time '2020-01-01 00:00' 'no backup from before'
     ! "$stack/scripts/restore-cluster" --time "${moment_of[c]}" <<<no 2>/dev/null || die "a restore succeeds without a yes"
-    quietly "$stack/scripts/restore-cluster" --back --yes
+    declined 'gives up all writes since the restore of 20' restore-cluster --back
+    has_chapters ab
+    hung_up_at 'Stopping the cluster' restore-cluster --back
     has_chapters a
     drill_finds abc --time "${moment_of[c]}"
 
@@ -122,7 +140,7 @@ restores() {
     drill_keeps_table
     standby=$(($(leader) % 3 + 1))
     quietly timeout 300 "$stack/scripts/replace-node" "$standby"
-    restores_to c
+    hung_up_at 'Stopping the cluster' restore-cluster --time "${moment_of[c]}"
     has_chapters abc
     [ "$(full_backups)" = "$fulls" ] || die "a restore makes a full backup, which expires the oldest one"
     quietly "$stack/scripts/restore-cluster" --finish --yes
