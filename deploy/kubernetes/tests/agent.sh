@@ -198,12 +198,20 @@ is_evicted() { [ "$(on admin kubectl --namespace shop get pod "$1" -o 'jsonpath=
 pods_on() { kubectl get pods --field-selector "spec.nodeName=$1,status.phase=Running" -o 'jsonpath={.items[*].metadata.uid}'; }
 has_pressure() { [ "$(kubectl get node "$1" -o 'jsonpath={.spec.taints[*].key}')" = "$2" ]; }
 
-# The kubelet is told that the disk is nearly full. It also deletes the images that no pod uses.
+# pin_images NODE: K3s pins ours. Here, the kubelet deletes those that no container uses.
+pin_images() {
+    on admin kubectl run pin --image gardenos/test-pause:1 --overrides '{"spec": {"nodeName": "'"$1"'", "priorityClassName": "system-cluster-critical",
+        "terminationGracePeriodSeconds": 0, "containers": [{"name": "pause", "image": "gardenos/test-pause:1"},
+        {"name": "postgres", "image": "gardenos/postgres:15", "command": ["sleep", "infinity"]}]}}' >/dev/null
+}
+
+# The kubelet is told that the disk is nearly full.
 agent_full_disk() {
     local before member
     namespace=garden
     lead_on node2
     before=$(pods_on node2)
+    pin_images node2
     start_application evicted node2
     start_application full-disk
     evict_below node2 99%
@@ -218,8 +226,8 @@ agent_full_disk() {
     evict_below node2 0%
     await 120 "the disk has room" has_pressure node2 ''
     on admin kubectl --namespace shop delete pod application-evicted >/dev/null
-    on node2 sh -c 'ls /shared/images/*.tar | xargs -n 1 ctr -n k8s.io images import' >/dev/null
-    new_image
+    on admin kubectl delete pod pin >/dev/null
+    [ ! -e "$work/shared/images/services.tar" ] || on node2 ctr -n k8s.io images import /shared/images/services.tar >/dev/null
 }
 
 # cannot_mount NODE...
