@@ -19,7 +19,7 @@ ctl:
   certfile: /etc/gardenos/certs/client.crt
   keyfile: /etc/gardenos/certs/client.key
 
-bootstrap:                          # read once, when the cluster is created; later: gardenctl edit-config
+bootstrap:                          # read once, at the first start after `prepare`; later: gardenctl edit-config
   dcs:
     postgresql:
       parameters:

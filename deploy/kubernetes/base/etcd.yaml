@@ -14,8 +14,11 @@ spec:
   template:
     metadata: {labels: {app: etcd}}
     spec:
-      # A full disk must not keep the pod from its volume.
-      tolerations: [{key: node.kubernetes.io/disk-pressure, operator: Exists}]
+      # The pod belongs to its volume's node, also if that is down or its disk is full.
+      tolerations:
+      - {key: node.kubernetes.io/disk-pressure, operator: Exists}
+      - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute}
+      - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute}
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
