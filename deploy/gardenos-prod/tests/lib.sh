@@ -21,7 +21,7 @@ install_tools() {
     docker info >/dev/null 2>&1 || die "the Docker engine does not answer"
     install_missing docker-compose=/usr/bin/docker-compose debootstrap=/usr/sbin/debootstrap \
         openssl=/usr/bin/openssl curl=/usr/bin/curl haproxy=/usr/sbin/haproxy nodejs=node iptables=iptables \
-        python3-jinja2=/usr/lib/python3/dist-packages/jinja2 \
+        python3-yaml=/usr/lib/python3/dist-packages/yaml \
         postgresql-15-wal2json=/usr/lib/postgresql/15/lib/wal2json.so python3-websocket=/usr/lib/python3/dist-packages/websocket
     mkdir -p "$cache"
     if [ ! -x "$cache/bin/hadolint" ]; then

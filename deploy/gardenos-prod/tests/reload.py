@@ -1,7 +1,7 @@
 #!/usr/bin/python3
 """Tests that sessions from before a reload of HAProxy are closed when their server falls silent.
 
-    unshare --net reload.py PROJECT STACK stack|example|ansible
+    unshare --net reload.py PROJECT STACK stack|example
 
 Such sessions stay in the old process, which runs no health checks. STACK is a configured directory of the stack. The
 test changes the firewall and the kernel's settings, so it needs its own network namespace.
@@ -21,7 +21,6 @@ import tempfile
 import threading
 import time
 
-import jinja2
 import yaml
 
 project, stack, kind = pathlib.Path(sys.argv[1]), pathlib.Path(sys.argv[2]), sys.argv[3]
@@ -57,10 +56,6 @@ def configuration() -> str:
     if kind == "example":
         text = (project / "deploy/haproxy/haproxy.cfg").read_text()
         return text.replace("127.0.0.1:15431", f"{LEADER}:5432").replace("18001", "8008")
-    if kind == "ansible":
-        role = project / "deploy/ansible/roles/garden_agent"
-        values = yaml.safe_load((role / "defaults/main.yml").read_text()) | {"garden_agent_members": {"node1": LEADER}}
-        return jinja2.Template((role / "templates/haproxy.cfg.j2").read_text()).render(values) + "\n"
     text = "".join(file.read_text() for file in sorted(stack.glob("runtime/haproxy/*.cfg")))
     text = re.sub(r"postgres-(\d):", r"127.0.1.\1:", text).replace("/etc/gardenos/certs", str(stack / "certs/haproxy"))
     return re.sub(r"stats socket .*", "", text).replace("/etc/gardenos/haproxy", str(stack / "runtime/haproxy"))

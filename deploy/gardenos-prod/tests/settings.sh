@@ -89,7 +89,7 @@ settings_checks() {
 
 reload_checks() {
     local kind pid pids=()
-    for kind in stack example ansible; do
+    for kind in stack example; do
         unshare --net /usr/bin/python3 "$stack/tests/reload.py" "$project" "$stack" "$kind" &
         pids+=($!)
     done
