@@ -73,7 +73,7 @@ supervise() {
     wait $! || status=1
     rm -f "$run/pid" "$run/waiting"
     [ "$status" = 0 ] || [ ! -e "$run/step" ] || after_failure "$(cat "$run/step")" >&2
-    rm -f "$received"/{images.tar,secrets.tar,settings,preview*}
+    rm -rf "$received"/{images.tar,secrets.tar,settings,preview*}
     echo "$status" >"$run/status"
 }
 

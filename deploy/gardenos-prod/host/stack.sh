@@ -270,6 +270,8 @@ step_publish() {
         say "systemd is not available: schedule 'scripts/watch backup-files due' and 'scripts/watch' hourly another way"
     fi
     start_other_services
+    # On a busy server, so many starts can cost the cluster its primary.
+    until_true 60 "port 5000 takes writes" writable >/dev/null
     rm -f "$var/secrets.tar" "$var/recover-from"
 }
 
