@@ -137,8 +137,8 @@ RUN [ "$PGMQ" = yes ] || exit 0; \
     echo 'pgmq==1.1.4 --hash=sha256:4d9e7aa517295669d46a11d3d13106efbdc738d0e127d84c567b6d4c936e7d1d' >/tmp/wanted; \
     pip install --no-cache-dir --no-deps --no-compile --ignore-requires-python --require-hashes --target /tmp/client -r /tmp/wanted; \
     version=$(cat /tmp/client/pgmq/sql/VERSION); \
-    printf '\n%s\n' 'ALTER TABLE pgmq.notify_insert_throttle SET LOGGED, REPLICA IDENTITY FULL;' | \
-        cat /tmp/client/pgmq/sql/pgmq.sql - >"pgmq--$version.sql"; \
+    cp /tmp/client/pgmq/sql/pgmq.sql "pgmq--$version.sql"; \
+    printf '\n%s\n' 'ALTER TABLE pgmq.notify_insert_throttle SET LOGGED, REPLICA IDENTITY FULL;' >>"pgmq--$version.sql"; \
     printf '%s\n' "comment = 'message queues'" "default_version = '$version'" "schema = 'pgmq'" 'superuser = false' >pgmq.control
 
 # ---- a node --------------------------------------------------------------------------------------------
