@@ -65,13 +65,15 @@ preload_checks() {
             read -r configured running wanted <<<"$example"
             # shellcheck source=deploy/gardenos-prod/scripts/extensions.sh
             source "$stack/scripts/extensions.sh"
-            # shellcheck disable=SC2317,SC2032 # extensions.sh calls them
+            # shellcheck disable=SC2317 # extensions.sh calls them
             {
                 warn() { :; }
                 setting() { echo pg_net, pgjwt,supabase_vault; }
                 node_images() { printf '%s\n' "$configured" "$running"; }
-                docker() { case $7 in full) printf '%s.so\n' pg_net supabase_vault ;; net) echo pg_net.so ;; esac; }
             }
+            # Hidden from shellcheck, which would take each `xargs docker` of the test for a call of it.
+            # shellcheck disable=SC2016
+            eval 'docker() { case $7 in full) printf "%s.so\n" pg_net supabase_vault ;; net) echo pg_net.so ;; esac; }'
             [[ $(extensions_yml crm) == *"shared_preload_libraries: pg_stat_statements,pg_cron${wanted#=}"$'\n'* ]]
         ) || die "the wrong libraries are preloaded for the images $example"
     done
