@@ -152,6 +152,14 @@ agent_operations() {
     all_run_new_image || die "a member still has the old image"
     finish_application
 
+    start_application replacement
+    refuses 'node3 is still ready' "$(block $agent_page 'Replace a lost server')"
+    replace_node3 $agent_page
+    finish_application
+}
+
+agent_passwords() {
+    namespace=garden
     start_application passwords
     on admin sh -c 'cd my-garden/passwords; openssl rand -hex 20 >replicator; openssl rand -hex 20 >restapi'
     typed "$(block $agent_page 'Change a password')"
@@ -161,11 +169,6 @@ agent_operations() {
     typed "$(block $agent_page 'Change a password' 2)"
     lead_on node2
     lead_on node3
-    finish_application
-
-    start_application replacement
-    refuses 'node3 is still ready' "$(block $agent_page 'Replace a lost server')"
-    replace_node3 $agent_page
     finish_application
 }
 
