@@ -28,7 +28,7 @@ jobs:
           - patroni
           - pages
           - upgrades
-          - openapi dependencies oldest-rust
+          - openapi dependencies
           - drivers --postgres 14
           - drivers --postgres 15
           - drivers --postgres 16

@@ -34,6 +34,7 @@ jobs:
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$PWD" && apt-get update && apt-get install -y docker.io
       - run: ./deploy/lib/start-docker
+      - run: rustup target add aarch64-unknown-linux-gnu
       - run: ./deploy/release
       - run: ./deploy/packaging/test
       - uses: actions/upload-artifact@v4

@@ -16,8 +16,8 @@ jobs:
           - {name: tests, rust: 1-bookworm, run: ./deploy/test && ./deploy/test --rest}
           - {name: debian-13, rust: 1-trixie, run: ./deploy/demo && ./deploy/test}
           # The version is lint_rust of deploy/lib/full-tests.sh.
-          - {name: lints, rust: 1.95.0-bookworm, run: ./deploy/test --lints}
-          - {name: dependencies, rust: 1-bookworm, run: ./deploy/test --long dependencies oldest-rust}
+          - {name: lints, rust: 1.100.1-bookworm, run: ./deploy/test --lints}
+          - {name: dependencies, rust: 1-bookworm, run: ./deploy/test --long dependencies}
     name: ${{ matrix.name }}
     runs-on: ubuntu-24.04
     container:

@@ -370,10 +370,7 @@ impl Cluster {
         let mut text = String::new();
         for member in &self.members {
             let log = member.log_since(0);
-            let from = log.len().saturating_sub(LOG_TAIL);
-            let from = (from..log.len())
-                .find(|at| log.is_char_boundary(*at))
-                .unwrap_or(log.len());
+            let from = log.ceil_char_boundary(log.len().saturating_sub(LOG_TAIL));
             let tail = log.get(from..).unwrap_or_default();
             text.push_str(&format!("--- {}, end of its log\n{tail}\n", member.name));
         }

@@ -82,7 +82,6 @@ pub use member::{Member, Software};
 pub use workload::{Ledger, Writer};
 
 use anyhow::Context;
-use nix::fcntl::{Flock, FlockArg};
 use std::future::Future;
 
 /// Runs one test, and prints the last lines of the logs if it fails.
@@ -102,16 +101,16 @@ pub fn cluster_test<F: Future<Output = anyhow::Result<()>>>(name: &str, body: F)
 ///
 /// # Errors
 /// When the file of the lock cannot be opened.
-pub fn turn() -> anyhow::Result<Flock<std::fs::File>> {
+pub fn turn() -> anyhow::Result<std::fs::File> {
     let path = std::env::temp_dir().join("garden-chaos.lock");
     let file = std::fs::OpenOptions::new()
         .create(true)
         .append(true)
         .open(&path);
     let file = file.with_context(|| format!("open {}", path.display()))?;
-    Flock::lock(file, FlockArg::LockExclusive)
-        .map_err(|(_, error)| error)
-        .context("wait for the other measurements on this machine")
+    file.lock()
+        .context("wait for the other measurements on this machine")?;
+    Ok(file)
 }
 
 /// The runtime for the tests. It has two threads, so that a writer continues while the test waits.

@@ -3,7 +3,7 @@
 # shellcheck disable=SC2154 # set by that script
 
 # Each release of Rust adds warnings, which must not fail an unchanged commit. .github/workflows/test.yml has it, too.
-lint_rust=1.95.0
+lint_rust=1.100.1
 
 # lint_cargo ARGUMENT...
 lint_cargo() {

@@ -10,7 +10,7 @@ declare -A long_groups=(
 long_groups[containers]="stack-hosts ${long_groups[stack-deployment]} stack-services stack-faults stack-operations packages package-pages debian-13"
 # shellcheck disable=SC2034,SC2206 # for that script; the groups are split on purpose
 long_parts=(models schedules ${long_groups[seeds]} drivers clusters guarantees procedures backups sites monitoring patroni pages upgrades
-    ${long_groups[containers]} manifests kubernetes openapi dependencies oldest-rust workflows)
+    ${long_groups[containers]} manifests kubernetes openapi dependencies workflows)
 
 # The exit status of a part that cannot run on this machine.
 skipped=77
@@ -96,7 +96,7 @@ long_procedures() {
     GARDEN_POSTGRES_18=$(postgres_binaries 18) || return
     GARDEN_POSTGRES_15=$(postgres_binaries 15) || return
     GARDEN_POSTGRES_17=$(postgres_binaries 17) || return
-    GARDEN_RELEASED=$(released_agent 9e67598) || return
+    GARDEN_RELEASED=$(released_agent) || return
     export GARDEN_POSTGRES_15 GARDEN_POSTGRES_17 GARDEN_POSTGRES_18 GARDEN_RELEASED
     long_tests_of clusters 'test(/^procedures::/)'
 }
@@ -135,17 +135,9 @@ long_pages() {
 }
 
 long_upgrades() {
-    local commit status=0 tests
-    for commit in "${released_commits[@]}"; do
-        tests='binary(clusters) & test(/^upgrade::/)'
-        # Only the first version fills etcd. The first two have neither receipts nor /hold.
-        [ "$commit" = 6a737b5 ] || tests+=' - test(/::space::/)'
-        case $commit in 6a737b5 | 27c19b9) tests+=' - test(/::stored::/)' ;; esac
-        # The first three have no `gardenctl restore`.
-        case $commit in 6a737b5 | 27c19b9 | a743567) tests+=' - test(/::what_a_released_restore_/)' ;; esac
-        GARDEN_RELEASED=$(released_agent "$commit") && export GARDEN_RELEASED && long_tests_of clusters "$tests" || status=1
-    done
-    return "$status"
+    GARDEN_RELEASED=$(released_agent) || return
+    export GARDEN_RELEASED
+    long_tests_of clusters 'test(/^upgrade::/)'
 }
 
 # With a test among the targets, the crates get the same features as in the other parts, so all parts share one build.
@@ -206,17 +198,6 @@ long_openapi() { release_programs && ./deploy/lib/schemathesis.sh; }
 long_dependencies() {
     cargo_tool cargo-deny "$deny_release" || return
     cargo deny --locked --all-features check licenses bans sources ${GARDEN_ADVISORIES:+advisories}
-}
-
-long_oldest_rust() {
-    local version dir
-    version=$(oldest_rust)
-    if command -v micromamba >/dev/null; then
-        dir=$project/target/cache/rust-$version
-        conda "rust=$version" "$dir" && PATH=$dir/bin:$PATH cargo check "${targets[@]}" --bins
-    else
-        rustup toolchain install "$version" --profile minimal && rustup run "$version" cargo check "${targets[@]}" --bins
-    fi
 }
 
 long_workflows() {

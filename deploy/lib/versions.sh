@@ -69,7 +69,7 @@ apt_in() {
     shift
     (cd "$apt/cache/archives" && apt-get -qy -o "Dir::Etc::sourcelist=$apt/sources.list" -o Dir::Etc::sourceparts=- \
         -o "Dir::State::lists=$apt/lists" -o "Dir::State::status=$apt/status" -o "Dir::Cache=$apt/cache" \
-        -o APT::Architectures::=amd64 -o APT::Architectures::=arm64 "$@") >&2
+        -o APT::Architectures::="$(dpkg --print-architecture)" "$@") >&2
 }
 
 # debian_lists DIR RELEASE...: empties DIR and fetches the lists of these releases of Debian for apt_in.
@@ -142,28 +142,8 @@ debian_postgres() {
     echo "$bin"
 }
 
-# debian_rustc: prints the path of the Rust compiler that Debian 12 keeps up to date for its browsers, with the standard
-# libraries for x86-64 and arm64.
-debian_rustc() {
-    local dir=$project/target/cache/debian-rust
-    if [ ! -e "$dir/.complete" ]; then
-        debian_lists "$dir" bookworm bookworm-security || return
-        apt_in "$dir" install --download-only --no-install-recommends rustc-web || return
-        apt_in "$dir" download libstd-rust-web-dev:amd64 libstd-rust-web-dev:arm64 || return
-        debian_unpack "$dir" rustc-web libstd-rust libllvm libz3 libedit libxml2 libicu libbsd || return
-        cat >"$dir/rustc" <<'END'
-#!/bin/sh
-usr=$(dirname "$0")/usr
-LD_LIBRARY_PATH=$usr/lib/$(uname -m)-linux-gnu:$usr/lib exec "$usr/bin/rustc" --sysroot "$usr" "$@"
-END
-        chmod 755 "$dir/rustc"
-        touch "$dir/.complete"
-    fi
-    echo "$dir/rustc"
-}
-
 # shellcheck disable=SC2034 # for the scripts that source this file
-nextest_release=0.9.114 deny_release=0.19.0
+nextest_release=0.9.155 deny_release=0.22.3
 
 # cargo_tool NAME VERSION [OPTION...]: makes a subcommand of Cargo available, unless it is installed. It is built without
 # optimisation, which takes a third of the time.
@@ -196,14 +176,12 @@ patroni_binaries() {
         die "$GARDEN_PATRONI is $found, not $patroni_release; remove $venv"
 }
 
-# The released versions that upgrades are tried from, and back to.
-# shellcheck disable=SC2034 # for the scripts that source this file
-released_commits=(6a737b5 27c19b9 a743567 9e67598 0fb6b141 46bd2a10)
+# The released version that upgrades are tried from, and back to.
+released_commit=46bd2a10
 
-# released_agent COMMIT: prints the directory of its programs. They are built once, from the repository's own history. All
-# versions share one build directory, so that common dependencies are compiled once.
+# released_agent: prints the directory of its programs. They are built once, from the repository's own history.
 released_agent() {
-    local released_commit=$1 dir=$project/target/cache/garden-agent-$1 shared=$project/target/cache/released-build
+    local dir=$project/target/cache/garden-agent-$released_commit shared=$project/target/cache/released-build
     # The tests need their behaviour, not their speed, so only the hashing of passwords is optimised.
     local profile=(debug=false opt-level=0 'package."*".debug-assertions=false'
         package.{'"*"',garden-agent,garden-config,garden-guardian}.opt-level=0 package.{postgres-protocol,sha2}.opt-level=3)

@@ -15,7 +15,6 @@ use hyper_util::rt::TokioIo;
 use proto::time::{MonoTime, human};
 use rustls_pki_types::ServerName;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::io::ErrorKind::InvalidData;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -372,7 +371,7 @@ struct Connection {
     certificate_until: Option<u64>,
     /// The future that performs the connection's I/O; it never completes. It is polled only during
     /// a request, so that no background task outlives the request.
-    driver: Pin<Box<dyn Future<Output = Infallible> + Send>>,
+    driver: Pin<Box<dyn Future<Output = !> + Send>>,
 }
 
 /// Converts the error of an established connection. It may be a TLS error: with TLS 1.3, a client learns only after the
@@ -426,7 +425,7 @@ impl Connection {
         tokio::select! {
             biased;
             upgraded = exchange => Ok(Box::new(TokioIo::new(upgraded?))),
-            never = &mut self.driver => match never {},
+            never = &mut self.driver => never,
         }
     }
 
@@ -438,7 +437,7 @@ impl Connection {
         let (head, body) = tokio::select! {
             biased;
             answer = exchange => answer.map_err(broken)?,
-            never = &mut self.driver => match never {},
+            never = &mut self.driver => never,
         };
         Ok(HttpResponse {
             status: head.status,

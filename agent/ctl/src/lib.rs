@@ -178,7 +178,7 @@ async fn run(cli: Cli) -> CtlResult<()> {
     if let Command::FollowMembers(args) = cli.command {
         return tokio::select! {
             ended = proxy::follow_members(args) => ended,
-            never = setup::follow_cluster() => match never {},
+            never = setup::follow_cluster() => never,
         };
     }
     let written = match &cli.command {

@@ -14,7 +14,7 @@ use std::time::Duration;
 const START_LIMIT: Duration = Duration::from_secs(30);
 
 /// A trial that shows the same activity for longer is taken to hang. Reading one table is one activity.
-const WORK_LIMIT: Duration = Duration::from_secs(48 * 3600);
+const WORK_LIMIT: Duration = Duration::from_hours(48);
 
 /// Timeout of the request for a member's progress.
 const ASK_LIMIT: Duration = Duration::from_secs(1);

@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 const CLAIM_EVERY: Duration = Duration::from_secs(300);
 
-const LIST_EVERY: Duration = Duration::from_secs(3 * 3600);
+const LIST_EVERY: Duration = Duration::from_hours(3);
 
 /// The first and the longest pause after a failure. The primary keeps its WAL until a claim succeeds.
 const CLAIM_PAUSES: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
@@ -32,7 +32,7 @@ const LIST_PAUSES: (Duration, Duration) = (Duration::from_secs(5), Duration::fro
 const DROP_MILLIS: i64 = 10_000;
 
 /// The time limit of a claim or a listing.
-const LIMIT: Duration = Duration::from_secs(1800);
+const LIMIT: Duration = Duration::from_mins(30);
 
 #[derive(Default)]
 pub(super) struct Reader {

@@ -103,7 +103,7 @@ async fn prove(programs: &Programs, view: &ClusterView, assigned: &Assignment) -
         reached: recovered
             .last_commit
             .map(|at| WallTime(at.as_millisecond())),
-        backup: Some(recovered.backup).filter(|_| !is_method),
+        backup: (!is_method).then_some(recovered.backup),
     })
 }
 

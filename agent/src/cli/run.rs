@@ -181,7 +181,7 @@ fn agent(path: Option<&Path>) -> ExitCode {
     let code = match ended {
         Ok(Ending::Exit(code)) => code,
         Ok(Ending::Again) => {
-            finish(telemetry, 0);
+            let _ = finish(telemetry, 0);
             return failure(&execute_again(program));
         }
         Err(err) => {

@@ -19,14 +19,13 @@ use jiff::Timestamp;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use proto::dcs::ClusterView;
-use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
 /// How long a copy stays open after it was made or dumped.
-const LIFETIME: Duration = Duration::from_secs(24 * 3600);
+const LIFETIME: Duration = Duration::from_hours(24);
 
 /// How often the free space is checked. No disk fills the reserve in that time.
 const WATCH: Duration = Duration::from_millis(100);
@@ -180,7 +179,7 @@ impl Life {
         view: &ClusterView,
         request: &Request,
         mut dumps: mpsc::Receiver<Table>,
-    ) -> Result<Infallible> {
+    ) -> Result<!> {
         clear(&self.programs.ctx, &self.work).await?;
         let tell = |note| self.status.send_modify(|status| status.searched.push(note));
         let made = make::make(&self.programs, view, request, &self.work, &tell).await?;

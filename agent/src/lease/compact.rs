@@ -23,11 +23,11 @@ use tokio_util::sync::CancellationToken;
 const CHECK_EVERY: Duration = Duration::from_secs(3600);
 
 /// If the oldest revision is unchanged for this long, automatic compaction is off: it would run at least once an hour.
-const NEGLECTED: Duration = Duration::from_secs(2 * 3600);
+const NEGLECTED: Duration = Duration::from_hours(2);
 
 /// Warn if etcd has not been compacted for this long and its size or quota is unknown. The period
 /// is long enough that daily compaction causes no warning.
-const LONG_NEGLECTED: Duration = Duration::from_secs(48 * 3600);
+const LONG_NEGLECTED: Duration = Duration::from_hours(48);
 
 /// Timeout for each request.
 const LIMIT: Duration = Duration::from_secs(5);

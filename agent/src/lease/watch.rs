@@ -24,7 +24,6 @@ use proto::ids::Revision;
 use proto::lease::ATTEMPT_LIMIT;
 use proto::lease::timeouts::spread;
 use proto::lease::watch::{Listing, Verdict};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -132,18 +131,18 @@ impl Watcher {
         self.outbox.send(EtcdEvent::Alive);
         tokio::select! {
             lost = self.follow(stream, &url) => lost,
-            never = self.keep_busy(&url) => match never {},
+            never = self.keep_busy(&url) => never,
         }
     }
 
     /// Sends a small read every [`READ_BEHIND_PROXY_EVERY`], so that a proxy keeps the watch's connection open. Results
     /// are ignored, because separate checks decide whether the watch works.
-    async fn keep_busy(&self, url: &Arc<str>) -> Infallible {
+    async fn keep_busy(&self, url: &Arc<str>) -> ! {
         let directory = &self.endpoints.directory;
         // Keep using the watch's connection, even if other requests reconnect later.
         let client = self.endpoints.client(url).await.ok();
         let Some(mut client) = client.filter(|_| directory.may_be_proxy()) else {
-            return std::future::pending().await;
+            std::future::pending().await
         };
         loop {
             tokio::time::sleep(READ_BEHIND_PROXY_EVERY).await;

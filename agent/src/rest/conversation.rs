@@ -109,7 +109,7 @@ async fn answer(
     request.extensions_mut().insert(caller);
     let mut response = match router.call(request).await {
         Ok(response) => response,
-        Err(never) => match never {},
+        Err(never) => never,
     };
     slot.busy.store(false, Ordering::Relaxed);
     if let Some(asked) = asked {

@@ -10,7 +10,6 @@ use axum::http::request::Parts;
 use garden_report::rest::{Published, Query};
 use proto::core::judge::failsafe;
 use serde_json::{Map, Value};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,9 +23,9 @@ const BODY_LIMIT: Duration = Duration::from_secs(10);
 pub(super) struct Now(pub(super) Arc<Published>);
 
 impl FromRequestParts<Arc<Shared>> for Now {
-    type Rejection = Infallible;
+    type Rejection = !;
 
-    async fn from_request_parts(_: &mut Parts, shared: &Arc<Shared>) -> Result<Self, Infallible> {
+    async fn from_request_parts(_: &mut Parts, shared: &Arc<Shared>) -> Result<Self, !> {
         Ok(Self(shared.published()))
     }
 }
@@ -48,12 +47,9 @@ impl Reader {
 }
 
 impl FromRequestParts<Arc<Shared>> for Reader {
-    type Rejection = Infallible;
+    type Rejection = !;
 
-    async fn from_request_parts(
-        parts: &mut Parts,
-        shared: &Arc<Shared>,
-    ) -> Result<Self, Infallible> {
+    async fn from_request_parts(parts: &mut Parts, shared: &Arc<Shared>) -> Result<Self, !> {
         let sees_secrets = match parts.extensions.get::<Caller>() {
             Some(caller) => super::access::sees_secrets(shared, caller, &parts.headers).await,
             None => false,
@@ -66,9 +62,9 @@ impl FromRequestParts<Arc<Shared>> for Reader {
 pub(super) struct Parameters(pub(super) Query);
 
 impl FromRequestParts<Arc<Shared>> for Parameters {
-    type Rejection = Infallible;
+    type Rejection = !;
 
-    async fn from_request_parts(parts: &mut Parts, _: &Arc<Shared>) -> Result<Self, Infallible> {
+    async fn from_request_parts(parts: &mut Parts, _: &Arc<Shared>) -> Result<Self, !> {
         Ok(Self(Query::parse(parts.uri.query().unwrap_or_default())))
     }
 }

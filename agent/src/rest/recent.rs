@@ -155,7 +155,7 @@ mod tests {
 
     /// The minutes at which the checks run during four hours, if they are requested each minute.
     fn tests(result: impl Fn(u64) -> Value) -> Vec<u64> {
-        let (mut lasting, max_age) = (None::<Lasting>, Duration::from_secs(1800));
+        let (mut lasting, max_age) = (None::<Lasting>, Duration::from_mins(30));
         let is_tested = |minute: &u64| {
             let now = MonoTime::default() + Duration::from_secs(minute * 60);
             if lasting.is_some_and(|lasting| lasting.holds(now, max_age)) {

@@ -173,11 +173,10 @@ async fn open(
             }
             let tls = session.tls(mode).await?;
             let mut maker = MakeRustlsConnect::new(tls);
-            let connector =
+            let Ok(connector) =
                 <MakeRustlsConnect as MakeTlsConnect<Startup<TcpStream>>>::make_tls_connect(
                     &mut maker, host,
-                )
-                .map_err(|err| ConnectError::Other(err.to_string()))?;
+                );
             hand_over(
                 config
                     .connect_raw(

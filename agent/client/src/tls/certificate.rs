@@ -47,7 +47,7 @@ impl<'a> Signed<'a> {
         Header::decode(&mut reader)?;
         let content = reader.tlv_bytes()?;
         let algorithm = Header::decode(&mut reader)?;
-        let algorithm = reader.read_slice(algorithm.length)?;
+        let algorithm = reader.read_slice(algorithm.length())?;
         let signature = BitStringRef::decode(&mut reader)?.as_bytes();
         let no_bytes = ErrorKind::Value {
             tag: Tag::BitString,
@@ -96,7 +96,7 @@ impl<'a> Certificate<'a> {
 
     /// The certificate's `notBefore` and `notAfter`, in seconds since 1970.
     pub(super) fn validity(&self) -> (u64, u64) {
-        let validity = &self.fields.validity;
+        let validity = self.fields.validity();
         (
             validity.not_before.to_unix_duration().as_secs(),
             validity.not_after.to_unix_duration().as_secs(),
@@ -126,8 +126,8 @@ impl<'a> Certificate<'a> {
             KeyUsage::OID,
             SubjectAltName::OID,
         ];
-        let extensions = self.fields.extensions.as_deref().unwrap_or_default();
-        extensions.iter().all(|extension| {
+        let mut extensions = self.fields.extensions().into_iter().flatten();
+        extensions.all(|extension| {
             let demands = extension.critical || extension.extn_id == NameConstraints::OID;
             !demands || known.contains(&extension.extn_id)
         })
@@ -136,14 +136,14 @@ impl<'a> Certificate<'a> {
     /// Whether the key usage extensions allow the certificate for `purpose`. Without those extensions, any use is
     /// allowed.
     pub(super) fn serves(&self, purpose: Purpose) -> bool {
-        let by_usage = match self.fields.get::<KeyUsage>() {
+        let by_usage = match self.fields.get_extension::<KeyUsage>() {
             Ok(None) => true,
             Ok(Some((_, usage))) => {
                 usage.digital_signature() || usage.key_encipherment() || usage.key_agreement()
             }
             Err(_) => false,
         };
-        let by_purpose = match self.fields.get::<ExtendedKeyUsage>() {
+        let by_purpose = match self.fields.get_extension::<ExtendedKeyUsage>() {
             Ok(None) => true,
             Ok(Some((_, purposes))) => purposes.0.contains(&purpose.id()),
             Err(_) => false,
@@ -154,15 +154,15 @@ impl<'a> Certificate<'a> {
     /// Whether the certificate may act as a CA with `below` intermediate CAs under it. Version 1 has no CA flag, so a
     /// self-issued certificate counts as a CA.
     pub(super) fn is_authority(&self, below: usize) -> bool {
-        if self.fields.version == Version::V1 {
-            return self.fields.issuer == self.fields.subject;
+        if self.fields.version() == Version::V1 {
+            return self.fields.issuer() == self.fields.subject();
         }
-        let by_usage = match self.fields.get::<KeyUsage>() {
+        let by_usage = match self.fields.get_extension::<KeyUsage>() {
             Ok(None) => true,
             Ok(Some((_, usage))) => usage.key_cert_sign(),
             Err(_) => false,
         };
-        let by_constraints = match self.fields.get::<BasicConstraints>() {
+        let by_constraints = match self.fields.get_extension::<BasicConstraints>() {
             Ok(Some((_, constraints))) => {
                 let longest = constraints
                     .path_len_constraint
@@ -188,12 +188,12 @@ impl<'a> Certificate<'a> {
 pub(super) fn public_key(der: &[u8]) -> Result<SubjectPublicKeyInfoDer<'_>> {
     const VERSION: Tag = Tag::ContextSpecific {
         constructed: true,
-        number: TagNumber::N0,
+        number: TagNumber(0),
     };
     let mut reader = SliceReader::new(der)?;
     Header::decode(&mut reader)?;
     Header::decode(&mut reader)?;
-    if reader.peek_tag()? == VERSION {
+    if Tag::peek(&reader)? == VERSION {
         reader.tlv_bytes()?;
     }
     // Skip serial number, algorithm, issuer, validity and subject.

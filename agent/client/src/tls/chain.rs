@@ -68,7 +68,7 @@ impl Trusted<'_> {
     ) -> Option<Certificate<'c>> {
         candidates.iter().find_map(|candidate| {
             let issuer = Certificate::read(candidate).ok()?;
-            let is_issuer = issuer.fields.subject == issued.fields.issuer
+            let is_issuer = issuer.fields.subject() == issued.fields.issuer()
                 && issuer.is_authority(below)
                 && issued.is_signed_by(candidate, self.algorithms);
             is_issuer.then_some(issuer)

@@ -15,7 +15,7 @@ pub(super) fn is_for(certificate: &Certificate<'_>, host: &ServerName<'_>) -> bo
         _ => None,
     };
     let text = host.to_str();
-    let names = match certificate.fields.get::<SubjectAltName>() {
+    let names = match certificate.fields.get_extension::<SubjectAltName>() {
         Ok(Some((_, names))) => names.0,
         Ok(None) => Vec::new(),
         Err(_) => return false,
@@ -59,8 +59,7 @@ fn fits(pattern: &str, host: &str) -> bool {
 }
 
 fn common_name<'c>(certificate: &'c Certificate<'_>) -> Option<&'c str> {
-    let parts = certificate.fields.subject.0.iter();
-    let mut attributes = parts.flat_map(|part| part.0.iter());
+    let mut attributes = certificate.fields.subject().iter();
     let name = attributes.find(|attribute| attribute.oid == COMMON_NAME)?;
     std::str::from_utf8(name.value.value()).ok()
 }
@@ -70,7 +69,7 @@ pub fn host_names(der: &[u8]) -> Vec<String> {
     let Ok(certificate) = Certificate::read(der) else {
         return Vec::new();
     };
-    let Ok(Some((_, names))) = certificate.fields.get::<SubjectAltName>() else {
+    let Ok(Some((_, names))) = certificate.fields.get_extension::<SubjectAltName>() else {
         return common_name(&certificate)
             .into_iter()
             .map(str::to_lowercase)

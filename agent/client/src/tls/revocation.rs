@@ -107,7 +107,7 @@ pub(super) fn check(
         let certificate = Certificate::read(current).map_err(|_| CertificateError::BadEncoding)?;
         let issuer = candidates.iter().copied().find(|candidate| {
             Certificate::read(candidate)
-                .is_ok_and(|issuer| issuer.fields.subject == certificate.fields.issuer)
+                .is_ok_and(|issuer| issuer.fields.subject() == certificate.fields.issuer())
                 && certificate.is_signed_by(candidate, trusted.algorithms)
         });
         if let Some(issuer) = issuer {
@@ -130,10 +130,10 @@ fn check_one(
 ) -> Result<(), CertificateError> {
     let mut verdict = Err(CertificateError::UnknownRevocationStatus);
     let of_issuer = lists.iter().filter(|list| {
-        list.issuer == certificate.fields.issuer && list.signed.is_by(issuer, trusted.algorithms)
+        list.issuer == *certificate.fields.issuer() && list.signed.is_by(issuer, trusted.algorithms)
     });
     for list in of_issuer {
-        let serial = &certificate.fields.serial_number;
+        let serial = certificate.fields.serial_number();
         if !list.is_current(trusted.now.as_secs()) {
             verdict = verdict.or(Err(CertificateError::ExpiredRevocationList));
         } else if list

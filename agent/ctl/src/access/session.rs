@@ -204,7 +204,7 @@ impl Session {
 
     /// Makes the members prove the system identifier, too. An upgrade by hand, in pause, changes theirs before etcd's.
     fn note_system(&self, cluster: &Cluster) {
-        let view = Some(&cluster.view).filter(|_| !cluster.config.pause);
+        let view = (!cluster.config.pause).then_some(&cluster.view);
         *self.subject.lock().unwrap_or_else(PoisonError::into_inner) =
             ClusterIdentity::of(&cluster.scope, view);
     }

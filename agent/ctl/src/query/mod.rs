@@ -147,7 +147,7 @@ async fn connect(
         .query_one("SELECT pg_catalog.pg_is_in_recovery()", &[])
         .await;
     let found: Option<bool> = answer.ok().and_then(|row| row.try_get(0).ok());
-    Ok(Some(client).filter(|_| found == Some(in_recovery)))
+    Ok((found == Some(in_recovery)).then_some(client))
 }
 
 /// Runs the statements, and shows the result of the last one.

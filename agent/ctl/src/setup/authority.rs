@@ -17,7 +17,7 @@ use std::time::{Duration, SystemTime};
 use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 
-const DAY: Duration = Duration::from_secs(24 * 3600);
+const DAY: Duration = Duration::from_hours(24);
 
 /// How long a host's certificates are valid by default: five years.
 pub const HOST_DAYS: u32 = 1825;

@@ -29,7 +29,7 @@ const READ_LIMIT: Duration = Duration::from_secs(5);
 const RELOAD_PENDING: &str = "/etc/garden-agent/certs/reload-pending";
 
 /// Runs until the process is stopped. It has a loop of its own, so that a slow etcd does not delay HAProxy.
-pub async fn follow_cluster() -> std::convert::Infallible {
+pub async fn follow_cluster() -> ! {
     let mut known = None;
     loop {
         let problem = round().await.err().map(|err| chain(&err));

@@ -17,7 +17,6 @@ use garden_config::value::shell_words;
 use nix::sys::signal::Signal;
 use proto::core::seen::{ControlState, Failure, JobEnd, Phase};
 use proto::wal::Timeline;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -105,7 +104,7 @@ async fn pre_promote(job: &JobCx) -> Result<(), JobError> {
     // No timeout: the script may wait for a person to confirm that the old primary is down.
     let said = tokio::select! {
         said = job.tool(script.told()) => said,
-        never = tell_of_pre_promote(job) => match never {},
+        never = tell_of_pre_promote(job) => never,
     };
     match said {
         Ok(_) => Ok(()),
@@ -117,7 +116,7 @@ async fn pre_promote(job: &JobCx) -> Result<(), JobError> {
 }
 
 /// Warns at growing intervals while `pre_promote` runs, because the cluster has no primary meanwhile.
-async fn tell_of_pre_promote(job: &JobCx) -> Infallible {
+async fn tell_of_pre_promote(job: &JobCx) -> ! {
     let (began, mut pause) = (Instant::now(), TELL_PRE_PROMOTE);
     loop {
         tokio::time::sleep(pause).await;

@@ -11,7 +11,6 @@ use garden_guardian::proc;
 use proto::core::seen::{ControlState, WalSender};
 use rustix::process::Signal;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::time::Duration;
 
 /// How long a replication client may take to confirm its WAL during a shutdown.
@@ -20,7 +19,7 @@ const GRACE: Duration = Duration::from_secs(5);
 /// Terminates the WAL senders that block a shutdown: logical senders before the shutdown
 /// checkpoint, and senders that make no progress after it. A cluster member may be the next leader,
 /// so its sender is terminated only after being idle for all of [`GRACE`].
-pub(crate) async fn end_those_that_block(job: &JobCx) -> Infallible {
+pub(crate) async fn end_those_that_block(job: &JobCx) -> ! {
     let mut senders = job.shared.senders.borrow().clone();
     let (mut seen, mut before) = (BTreeMap::<i32, Process>::new(), None);
     while let (ProcessSet::Alive(postmaster), false) =

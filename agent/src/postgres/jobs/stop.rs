@@ -21,7 +21,6 @@ use garden_guardian::proc::Process;
 use nix::sys::signal::Signal;
 use proto::core::seen::{ControlState, JobEnd, Phase, StopMode, StopReason};
 use proto::wal::{Lsn, Timeline};
-use std::convert::Infallible;
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -145,8 +144,8 @@ pub(crate) async fn halt(job: &JobCx, stop: &Stop) -> Result<(), JobError> {
             false => stop.timeout,
         },
         limit = blockers::stalled(job, escalation) => Some(limit),
-        never = tell => match never {},
-        never = senders::end_those_that_block(job) => match never {},
+        never = tell => never,
+        never = senders::end_those_that_block(job) => never,
     };
     if stop.mode != StopMode::Immediate {
         tracing::warn!(
@@ -192,7 +191,7 @@ async fn has_lost_its_directory(job: &JobCx, postmaster: i32) -> bool {
 
 /// Reports the end of a primary's WAL once the shutdown checkpoint is written. The checkpoint at `before` is ignored:
 /// if a server is stopped during startup, its control file may still show the previous shutdown.
-async fn tell_end(job: &JobCx, before: Option<Lsn>) -> Infallible {
+async fn tell_end(job: &JobCx, before: Option<Lsn>) -> ! {
     let began = Instant::now();
     while let Some(before) = before {
         tokio::time::sleep((began.elapsed() / 16).clamp(END_POLL, END_POLL_MAX)).await;

@@ -10,7 +10,7 @@ use proto::wal::TimelineHistory;
 use std::time::Duration;
 
 /// The first and the longest pause after a failed trial. Each trial downloads the whole database.
-const TRIAL_PAUSES: (Duration, Duration) = (Duration::from_secs(600), Duration::from_secs(86_400));
+const TRIAL_PAUSES: (Duration, Duration) = (Duration::from_secs(600), Duration::from_hours(24));
 
 /// The pause after this many failures in a row, which doubles from the first to the longest.
 pub fn pause(failures: u32, (first, longest): (Duration, Duration)) -> Duration {

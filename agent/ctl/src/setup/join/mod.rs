@@ -20,7 +20,6 @@ use crate::proxy::{self, FOLLOW_UNIT, HAPROXY_UNIT, PGBOUNCER_UNIT};
 use crate::say;
 use garden_client::etcd::EtcdClient;
 use garden_config::{Loader, yaml};
-use nix::fcntl::{Flock, FlockArg};
 use proto::dcs::Keyspace;
 use std::fs::File;
 use std::path::Path;
@@ -70,10 +69,10 @@ pub async fn join(args: &Join) -> CtlResult<()> {
 }
 
 /// Keeps a second `join` out. The kernel releases the lock when the process ends.
-fn lock() -> CtlResult<Flock<File>> {
+fn lock() -> CtlResult<File> {
     let path = Path::new("/run/garden-join.lock");
     let file = File::create(path).map_err(failed("write", path))?;
-    Flock::lock(file, FlockArg::LockExclusiveNonblock).or_else(|_| {
+    file.try_lock().map(|()| file).or_else(|_| {
         says(
             "another `gardenctl join` is running",
             "wait until it has ended",
@@ -149,7 +148,7 @@ fn write_bundle(bundle: &Bundle) -> CtlResult<()> {
         files::put(proxy::HAPROXY_CFG, haproxy_cfg(bundle)?, access)?;
     }
     if bundle.pgbouncer {
-        let certs = Some(CERTS).filter(|_| !bundle.certs.is_empty());
+        let certs = (!bundle.certs.is_empty()).then_some(CERTS);
         files::put(proxy::PGBOUNCER_INI, proxy::pgbouncer_ini(certs), private)?;
         files::put(proxy::PGBOUNCER_USERS, pgbouncer_users(bundle)?, private)?;
     }

@@ -223,7 +223,7 @@ async fn record(
     }
     tail.end = tail.end.max(tail.fork);
     note_saved(job, wal, &dir, saved, &mut tail);
-    let leader = Some(leader).filter(|_| complete);
+    let leader = complete.then_some(leader);
     names::fill_in(job, leader, &counter, &mut tail.tables).await;
     log(&tail);
     Ok(Some(tail))

@@ -17,7 +17,7 @@ pub(super) fn steps(facts: &Facts) -> Vec<Step> {
     let obstacles = facts.heard.obstacles(name, record);
     // Its key stays if only etcd's responses are lost, but it never reads the request.
     let is_blind = facts.report(name).is_some_and(|report| report.lacks_etcd());
-    let blind = Some(name).filter(|_| is_blind);
+    let blind = is_blind.then_some(name);
     let repairs = match blind.or_else(|| blocks_without_etcd(facts, record)) {
         Some(name) => vec![
             Action::Reconnect(name.clone()),
