@@ -112,8 +112,8 @@ install_docker() {
 deploy_last_release() {
     local dir=$work/released
     mkdir -p "$dir"
-    git -C "$project" archive 46bd2a10 deploy | tar -C "$dir" -x
-    cp "$(released_agent 46bd2a10)/garden-agent" "$dir"
+    git -C "$project" archive "$released_commit" deploy | tar -C "$dir" -x
+    cp "$(released_agent)/garden-agent" "$dir"
     printf '%s\n' 'FROM gardenos/postgres:current' 'COPY garden-agent /usr/local/bin/'{garden-agent,gardenctl} \
         'COPY deploy/gardenos-prod/postgres /usr/local/share/gardenos' >"$dir/Dockerfile"
     install_docker

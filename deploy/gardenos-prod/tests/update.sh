@@ -43,8 +43,8 @@ released_stack() {
     prepare_stack
     find "$work/small" -mindepth 1 -delete
     mkdir -p "$dir" "$work/units"
-    git -C "$project" archive 46bd2a10:deploy/gardenos-prod | tar -C "$dir" -x
-    cp "$(released_agent 46bd2a10)/garden-agent" "$dir"
+    git -C "$project" archive "$released_commit:deploy/gardenos-prod" | tar -C "$dir" -x
+    cp "$(released_agent)/garden-agent" "$dir"
     printf 'FROM gardenos/postgres:15\nCOPY garden-agent /usr/local/bin/\nCOPY garden-agent /usr/local/bin/gardenctl\nCOPY postgres /usr/local/share/gardenos\n' |
         docker build -q -t gardenos/postgres:released -f - "$dir" >/dev/null
     rm -r "$stack"/{scripts,patroni} "$stack"/runtime/postgres-[123]/35-backup.yml

@@ -249,7 +249,7 @@ mod quick {
 }
 
 #[test]
-fn the_gardenctl_of_version_0_3_restores_with_current_agents() {
+fn the_released_gardenctl_restores_with_current_agents() {
     cluster_test("restore_released", async {
         let mut binaries = Binaries::find()?;
         binaries.ctl = format!("{}/gardenctl", std::env::var("GARDEN_RELEASED")?).into();

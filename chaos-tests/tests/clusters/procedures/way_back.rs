@@ -106,7 +106,7 @@ fn the_new_data_is_kept_if_the_only_old_data_does_not_start() {
 }
 
 #[test]
-fn an_upgrade_that_version_0_3_has_begun_is_finished() {
+fn an_upgrade_that_the_released_version_has_begun_is_finished() {
     cluster_test("upgrade_released", async {
         let released = std::env::var("GARDEN_RELEASED")?;
         let binaries = Binaries::find()?.with_patroni(format!("{released}/garden-agent").into());

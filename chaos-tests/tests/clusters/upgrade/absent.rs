@@ -10,7 +10,6 @@ use std::time::Duration;
 /// Five cycles, in which the leader must keep its lock in a format that the absent, older member can take over.
 const ALONE: Duration = Duration::from_secs(10);
 
-/// Version 0.1.0 would wait a week before it takes over a quiet lease record (one that is renewed only on demand).
 #[test]
 fn a_released_standby_that_was_down_for_ttl_replaces_a_lost_leader() {
     let released = released();

@@ -6,10 +6,10 @@
 mod absent;
 mod backups;
 mod defaults;
+mod fixture;
 mod interfaces;
 mod schedule;
 mod slots;
-mod space;
 mod stored;
 
 use anyhow::{Context, Result, ensure};

@@ -3,8 +3,6 @@
 //!
 //! To record a release, run this test with `GARDEN_RECORD=.../garden-agent-COMMIT`, the directory of its programs.
 
-mod stored_data;
-
 use anyhow::{Context, Result, ensure};
 use chaos_tests::process::{self, Launch};
 use chaos_tests::template::SCOPE;
@@ -157,7 +155,6 @@ async fn record(cluster: &Cluster, programs: &Path) -> Result<()> {
     let commit = name.trim_start_matches("garden-agent-");
     let lines: Vec<String> = common.into_iter().collect();
     std::fs::create_dir_all(folder())?;
-    stored_data::record(cluster, commit).await?;
     let file = folder().join(format!("{commit}.txt"));
     Ok(std::fs::write(file, lines.join("\n") + "\n")?)
 }
@@ -236,7 +233,6 @@ async fn run(cluster: &Cluster, words: &str, facts: &mut Facts) -> Result<()> {
     if words != "doctor" {
         return Ok(());
     }
-    // Version 0.1.0 has no --all, and prints nothing here that counts.
     let (_, all) = cluster.ctl(&["doctor", "--all"]).await?;
     for (how, output) in [("doctor", &output), ("doctor --all", &all)] {
         for line in output.lines() {
