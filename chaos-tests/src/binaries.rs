@@ -198,12 +198,11 @@ fn chosen(variable: &str) -> Option<PathBuf> {
         .map(PathBuf::from)
 }
 
-/// Our own programs are in the directory of this one, or one level above if this is a test.
+/// Our own programs are in the directory of this one, or above it if this is a test. How far above is up to Cargo.
 fn beside(name: &str) -> Option<PathBuf> {
     let exe = std::env::current_exe().ok()?;
     exe.ancestors()
         .skip(1)
-        .take(2)
         .map(|dir| dir.join(name))
         .find(|path| path.is_file())
 }
