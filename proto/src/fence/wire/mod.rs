@@ -404,7 +404,9 @@ impl Greeting {
             w.bytes(kept.session.as_bytes());
             w.bytes(&kept.blob);
         });
-        w.option(self.fencing, Writer::duration);
+        if self.release.is_some() || self.fencing != self.implied_fencing() {
+            w.option(self.fencing, Writer::duration);
+        }
         if let Some(release) = &self.release {
             w.bytes(release.as_bytes());
         }
