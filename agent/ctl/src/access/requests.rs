@@ -91,9 +91,15 @@ impl Session {
 
     /// Requests the values in force from the running agents that have responded to [`Self::refresh`].
     pub async fn add_profiles(&self, cluster: &mut Cluster) {
+        self.add_profiles_for(cluster, None).await;
+    }
+
+    /// As [`Self::add_profiles`]. With a candidate, only it and the leader are asked, since each logs in to all databases.
+    pub async fn add_profiles_for(&self, cluster: &mut Cluster, candidate: Option<&str>) {
         let mut urls = cluster.contacts();
         urls.retain(|name, _| {
-            cluster.words.get(name).is_some_and(Result::is_ok)
+            (candidate.is_none_or(|it| it == name.as_str()) || cluster.leader() == Some(name))
+                && cluster.words.get(name).is_some_and(Result::is_ok)
                 && cluster
                     .view
                     .member(name)

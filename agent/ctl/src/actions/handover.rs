@@ -153,7 +153,8 @@ async fn examine(
     if !args.now {
         refuse_last_stop(session, cluster).await?;
         super::routes::refuse_unrouted(session, cluster, candidate).await?;
-        session.add_profiles(cluster).await;
+        let named = candidate.filter(|name| !name.is_empty());
+        session.add_profiles_for(cluster, named).await;
     }
     if !args.drop_logical_slots {
         refuse_lost_slots(cluster)?;
