@@ -59,18 +59,7 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
         {
             notes.warn(CHECK, format!("{name}: {trouble}"));
         }
-        if documents
-            .report
-            .as_ref()
-            .and_then(MemberReport::other_guardian)
-            == Some(UNKNOWN_GUARDIAN)
-        {
-            let text = format!(
-                "the guardian of {name} runs version {UNKNOWN_GUARDIAN}, and those before 0.5.0 can leave a second primary \
-                 running: restart the service garden-agent there while that member is a standby"
-            );
-            notes.warn(CHECK, text);
-        }
+        old_guardian(name, documents, notes);
         let version = version(documents);
         versions.entry(version).or_default().push(name.as_str());
     }
@@ -95,6 +84,17 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
         patient.statuses().evidence,
         format!("all {} agents respond", patient.agents.len()),
     );
+}
+
+fn old_guardian(name: &MemberName, documents: &Documents, notes: &mut Notes) {
+    let report = documents.report.as_ref();
+    if report.and_then(MemberReport::other_guardian) == Some(UNKNOWN_GUARDIAN) {
+        let text = format!(
+            "the guardian of {name} runs version {UNKNOWN_GUARDIAN}, and those before 0.5.0 can leave a second primary \
+             running: restart the service garden-agent there while that member is a standby"
+        );
+        notes.warn(CHECK, text);
+    }
 }
 
 fn clock_and_fencing(name: &MemberName, documents: &Documents, notes: &mut Notes) {
