@@ -155,7 +155,9 @@ async fn doctor_gives_no_all_clear_while_a_check_is_refused_or_not_answered() {
         value.insert_str(1, r#""garden":{"protocol":1,"record":true,"fence":true},"#);
     }
     stage.put(&keys).await;
-    let report = json!({"rule": "following", "lost": [], "slots": []});
+    let status = json!({"state": "running", "role": "replica", "timeline": 5, "replication_state": "streaming",
+        "xlog": {"received_location": 67419744, "replayed_location": 67419744}});
+    let report = json!({"rule": "following", "lost": [], "slots": [], "status": status});
     let profile = garden_report::rest::profile::Profile::default();
     let responses = [
         (

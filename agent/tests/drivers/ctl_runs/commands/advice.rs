@@ -208,7 +208,10 @@ async fn a_leader_whose_keys_have_expired_is_still_the_leader() {
         keys.retain(|(key, _)| !gone.iter().any(|prefix| key.starts_with(prefix)));
         stage.put(&keys).await;
         for left in [4000, 0] {
-            let words = format!(r#"{{"rule": "leading", "lease_remaining_ms": {left}}}"#);
+            let status = r#"{"state": "running", "role": "primary", "timeline": 5}"#;
+            let words = format!(
+                r#"{{"rule": "leading", "lease_remaining_ms": {left}, "status": {status}}}"#
+            );
             stage.agents.answer("gd-a", "GET /garden", 200, &words);
             let said = stage.gardenctl(&["doctor", "--all"], "").stdout;
             let leads = said.contains("gd-a leads and its PostgreSQL runs");
