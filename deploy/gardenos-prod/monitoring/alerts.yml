@@ -29,7 +29,8 @@ groups:
     annotations:
       summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of max_connections in use"
   - alert: SlotHoldsWal
-    expr: pg_replication_slot_slot_is_active == 0
+    # Nobody reads the copies on a standby.
+    expr: pg_replication_slot_slot_is_active == 0 and on (instance) pg_replication_is_replica == 0
     for: 30m
     labels: {severity: warning}
     annotations:

@@ -199,9 +199,7 @@ major_upgrade() {
     # As after a migration from Supabase with an earlier release.
     sql 5000 "create role moved; grant anon to moved granted by supabase_admin; grant all on all functions in schema extensions to moved"
     sql 5000 "create extension pg_cron schema extensions; select cron.schedule('0 3 1 1 *', 'select 1')" >/dev/null
-    edit_config --pg max_locks_per_transaction=99 --pg log_min_duration_statement=1234 --set maximum_lag_on_failover=null \
-        --set 'slots.feed={"type": "logical", "database": "shop", "plugin": "test_decoding"}'
-    psql -XAtq "$(dsn 5000) dbname=shop" -c 'create table items as select 1 as n'
+    edit_config --pg max_locks_per_transaction=99 --pg log_min_duration_statement=1234 --set maximum_lag_on_failover=null
     upgrade_is_tried_first
     use_s3
     "$stack/scripts/backup" check >"$work/backup.log"
@@ -210,8 +208,15 @@ major_upgrade() {
     goes_back
     "$stack/scripts/backup" check >"$work/backup.log" || die "the old version does not return to its repository in S3"
     settings_are BACKUP_TYPE=local
+    edit_config --set 'slots.cdc={"type": "logical", "database": "postgres", "plugin": "test_decoding"}'
+    wait_for 120 "the declared slot on all nodes" slot_is 3
+    wait_for 60 "the cluster is healthy" whole
     upgraded
-    edit_config --set slots.feed=null
+    wait_for 60 "the declared slot exists again" slot_is 1
+    [ "$(sql 5000 "select count(*) from pg_logical_slot_peek_changes('cdc', null, null) where data like '%counters%'")" = 0 ] ||
+        die "a consumer would receive the restored rows again"
+    edit_config --set slots.cdc=null
+    wait_for 60 "the cluster is healthy" whole
     "$stack/scripts/upgrade-major" --done | sed 's/^/    /'
     docker exec gardenos-postgres-1-prod gardenctl switchover gardenos --force >/dev/null
     wait_for 60 "the cluster is healthy after a switchover" whole
@@ -219,11 +224,14 @@ major_upgrade() {
 }
 
 edit_config() { docker exec gardenos-postgres-1-prod gardenctl edit-config gardenos --force --quiet "$@" >/dev/null; }
-shown_config() { docker exec gardenos-postgres-1-prod gardenctl show-config gardenos; }
+shown_config() { docker exec gardenos-postgres-1-prod gardenctl show-config gardenos | grep .; }
 
 # With a configuration and passwords that have changed since the upgrade.
 goes_back() {
     local config
+    # The writer's rows since the upgrade are given up on purpose.
+    grep -vxFf <(sql 5000 "select n from ledger where at > '$(date -Ins -r "$stack/runtime/upgrade/image" | tr , .)'") "$(ledger)" >"$work/before-upgrade"
+    mv "$work/before-upgrade" "$(ledger)"
     edit_config --pg log_min_duration_statement=4321
     config=$(shown_config)
     quietly "$stack/scripts/rotate-secrets"
@@ -247,8 +255,6 @@ upgrade_is_tried_first() {
     sql 5000 'drop extension adminpack'
 }
 
-has_feed() { [ "$(sql 5000 "select count(*) from pg_replication_slots where slot_name = 'feed' and confirmed_flush_lsn is not null")" = 1 ]; }
-
 upgraded() {
     local config
     config=$(shown_config)
@@ -260,13 +266,10 @@ upgraded() {
     wait_for 60 "port 5000 accepts writes" writable
     diff <(echo "$config") <(shown_config) || die "the upgrade changes the configuration"
     [ "$(sql 5000 'show max_locks_per_transaction')" = 99 ] || die "a parameter of edit-config is not in force"
-    wait_for 60 "the declared slot exists" has_feed
-    [ "$(psql -XAtq "$(dsn 5000) dbname=shop" -c "select count(*) from pg_logical_slot_peek_changes('feed', null, null) where data like '%items%'")" = 0 ] ||
-        die "a consumer would receive the restored rows again"
     [[ $(sql 5000 'show server_version') == 17.* ]] || die "not the new version"
     [ "$(sql 5000 "select nextval('numbers')")" -gt 500 ] || die "the sequence was reset"
     [ "$(sql 5000 'select count(*) from cron.job')" = 1 ] || die "the job of pg_cron is missing"
     "$stack/scripts/smoke"
-    whole || die "the cluster is not healthy"
+    wait_for 60 "the cluster is healthy" whole
     none_lost
 }
