@@ -6,3 +6,4 @@ mod log_phrases;
 mod program;
 mod rest_api;
 mod schema;
+mod stored;

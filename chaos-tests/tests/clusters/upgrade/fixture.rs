@@ -15,8 +15,8 @@ use std::path::Path;
 const KEYS: &str = "config failsafe history initialize leader members/node1 members/node2 record status sync timeline";
 
 /// The agent's own files. Saved WAL has PostgreSQL's format.
-const FILES: &str = "find data/garden.* data/patroni.dynamic.json data.garden -type f \
-    -regextype egrep ! -regex '.*/[0-9A-F]{8}[^/]*'";
+const FILES: &str = "find data data.garden -type f -regextype egrep \
+    -regex 'data/(garden|patroni)[.].*|data.garden/.*' ! -regex '.*/[0-9A-F]{8}[^/]*'";
 
 #[test]
 fn the_released_version_has_a_fixture() {

@@ -1,0 +1,138 @@
+//! What each release has stored must open whole. A folder here has the keys and files that one release, named by its
+//! commit, has written. The test `upgrade::fixture` of `chaos-tests` records a new one.
+
+use garden_agent::journal::{Entry as JournalEntry, Shown};
+use garden_agent::postgres::pgdata::{FoundState, read_cluster, read_state};
+use garden_report::lost::Tail;
+use proto::archive::Ledger;
+use proto::dcs::{ClusterView, Entry, Snapshot};
+use proto::ids::{LeaseId, Revision};
+use proto::procedure::Procedure;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// The formats 1 to 6.
+const RELEASES: [&str; 6] = [
+    "6a737b5", "27c19b9", "a743567", "9e67598", "0fb6b141", "46bd2a10",
+];
+
+fn folders() -> impl Iterator<Item = PathBuf> {
+    let all = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/offline/stored");
+    RELEASES.into_iter().map(move |commit| all.join(commit))
+}
+
+fn files(dir: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(dir).unwrap_or_else(|err| panic!("{}: {err}", dir.display()));
+    let paths = entries.map(|entry| entry.expect("an entry").path());
+    let below = |path: PathBuf| match path.is_dir() {
+        true => files(&path),
+        false => vec![path],
+    };
+    paths.flat_map(below).collect()
+}
+
+fn text(path: &Path) -> String {
+    fs::read_to_string(path).expect("a fixture")
+}
+
+fn document(text: &str) -> Value {
+    serde_json::from_str(text).expect("JSON")
+}
+
+/// Asserts that each stored value is in what was read. A reader may add fields.
+fn assert_kept(place: &str, stored: &Value, read: &Value) {
+    match stored {
+        Value::Object(fields) => {
+            for (name, value) in fields {
+                assert_kept(&format!("{place} {name}"), value, &read[name]);
+            }
+        }
+        _ => assert_eq!(stored, read, "{place}"),
+    }
+}
+
+fn read_as<T: DeserializeOwned>(place: &str, stored: &Value) -> T {
+    serde_json::from_value(stored.clone()).unwrap_or_else(|err| panic!("{place}: {err}"))
+}
+
+fn assert_whole<T: DeserializeOwned + Serialize>(place: &str, stored: &Value) {
+    assert_kept(place, stored, &json!(read_as::<T>(place, stored)));
+}
+
+fn snapshot(keys: &Path) -> Snapshot {
+    let entry = |path: PathBuf| {
+        let entry = Entry {
+            value: text(&path),
+            lease: LeaseId(0),
+            created: Revision(1),
+            modified: Revision(1),
+        };
+        let key = path.strip_prefix(keys).expect("a key");
+        (key.display().to_string(), entry)
+    };
+    Snapshot {
+        entries: files(keys).into_iter().map(entry).collect(),
+        ..Snapshot::default()
+    }
+}
+
+#[test]
+fn the_keys_of_each_release_open_whole() {
+    for folder in folders() {
+        let (place, keys) = (folder.display().to_string(), folder.join("etcd"));
+        let snapshot = snapshot(&keys);
+        let view = ClusterView::read(&snapshot);
+        assert!(view.garbled.is_empty(), "{place}: {:?}", view.garbled);
+        assert_eq!(view.members.len(), 2, "{place}");
+        let record = &view.record.as_ref().expect("/record").record;
+        assert_eq!(Some(&record.owner), view.leader_name(), "{place}");
+        assert_kept(
+            &place,
+            &document(&text(&keys.join("record"))),
+            &json!(record),
+        );
+        if let Some(procedure) = Procedure::read(&snapshot).expect("/procedure") {
+            let stored = document(&text(&keys.join("procedure")));
+            assert_kept(&place, &stored, &json!(procedure));
+        }
+    }
+}
+
+#[test]
+fn the_files_of_each_release_open_whole() {
+    for folder in folders() {
+        let data = folder.join("data");
+        for path in [files(&data), files(&folder.join("data.garden"))].concat() {
+            let (place, text) = (path.display().to_string(), text(&path));
+            match path.file_name().and_then(|name| name.to_str()) {
+                Some("garden.state") => match read_state(&data) {
+                    FoundState::Known(state) => {
+                        assert_kept(&place, &document(&text), &json!(state))
+                    }
+                    other => panic!("{place}: {other:?}"),
+                },
+                Some("garden.cluster") => {
+                    assert_kept(&place, &document(&text), &json!(read_cluster(&data)));
+                }
+                Some("patroni.dynamic.json") => {
+                    assert_eq!(
+                        document(&text),
+                        document(&self::text(&folder.join("etcd/config")))
+                    );
+                }
+                Some("tail.json") => assert_whole::<Tail>(&place, &document(&text)),
+                Some("ledger.json") => assert_whole::<Ledger>(&place, &document(&text)["ledger"]),
+                Some("journal.jsonl") => {
+                    for entry in text.lines().map(document) {
+                        assert_whole::<Shown>(&place, &entry["shown"]);
+                        read_as::<JournalEntry>(&place, &entry);
+                    }
+                }
+                _ => panic!("{place} has no reader"),
+            }
+        }
+    }
+}
