@@ -1,7 +1,7 @@
 """Compares an old server with its copy. The files have the output of the queries in sql/, one fact per line.
 
     compare.py repairs OLD NEW DATABASE
-        prints the SQL for the privileges that a dump cannot restore
+        prints the SQL for the privileges and the row-level security that a dump cannot restore
     compare.py settings OLD EMPTY
         prints the SQL that gives the new server the old one's settings
     compare.py recomputed OLD NEW ACCEPTED
@@ -45,6 +45,10 @@ class Key(NamedTuple):
     def whole(self) -> Key:
         """The key of the object to which this aspect belongs."""
         return self._replace(aspect="")
+
+    def is_row_security(self) -> bool:
+        """Only the tables of extensions have these aspects."""
+        return self.aspect.startswith("row security")
 
 
 @dataclasses.dataclass(frozen=True)
@@ -98,6 +102,8 @@ def repairs(old: dict[Key, Fact], new: dict[Key, Fact], database: str) -> Iterat
             continue
         if key[1:] == ("schema public", "owner"):
             yield f"alter schema public owner to {fact.value};"
+        elif key.is_row_security():
+            yield f"{fact.expression};"
         elif fact.target and (fact.part_of or key.object.startswith("schema ")):
             role = key.aspect.removeprefix("privileges of ")
             role = role if role.startswith('"') else f'"{role}"'
@@ -139,7 +145,7 @@ class Comparison:
             return "omitted by --leave-out", str(extension)
         if self.old.get(key.whole(), fact).needs:
             return "omitted by --leave-out", re.sub(r"(view|table|type) column (.*)\..*", r"\1 \2", name)
-        if fact.part_of and not (in_both and fact.target):
+        if fact.part_of and not (in_both and (fact.target or key.is_row_security())):
             if old and fact.target:
                 return "privileges on objects that the new version does not have", str(key)
             return "other built-in functions and tables in the new version", f"{key.database}: {fact.part_of}"

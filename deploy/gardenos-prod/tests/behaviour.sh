@@ -6,8 +6,10 @@
 behaviour_checks() {
     local check
     chmod 711 "$work"
+    install_missing postgresql-15-partman=/usr/share/postgresql/15/extension/pg_partman.control
     for check in unlogged_rows_survive upgrade_keeps_unlogged results_stay_the_same dependents_are_omitted protections_are_not_omitted \
-        one_column_is_accepted failing_sign_ups_stop_the_move privileges_stay_the_same routine_is_not_shown later_losses_are_found; do
+        one_column_is_accepted failing_sign_ups_stop_the_move privileges_stay_the_same extension_tables_stay_protected \
+        routine_is_not_shown later_losses_are_found; do
         # `|| die` would disable `set -e` inside the function.
         between_servers "$check" &
         wait $! || die "$check has failed"
@@ -295,6 +297,20 @@ privileges_stay_the_same() {
     in_new closed 'grant select on notes to anon; grant usage on schema public to authenticated; alter default privileges in schema public grant all on tables to anon'
     fails_with 'the copy has 3 unintended differences' compare_all new "$var/final" locked
     echo "    grants and default privileges are exactly the old ones"
+}
+
+# Supabase's default privileges let anon write to PostGIS's spatial_ref_sys, so owners give it row-level security.
+extension_tables_stay_protected() {
+    local query="begin; set role anon; with gone as (delete from part_config returning 1) select count(*) from gone; select parent_table from part_config; rollback"
+    in_old postgres "create role anon; create role \"Some readers\"; alter default privileges grant all on tables to anon; create extension pg_partman;
+        insert into part_config(parent_table, control, partition_type, partition_interval) values ('a', 'n', 'native', '1'), ('b', 'n', 'native', '1');
+        alter table part_config enable row level security, force row level security; create policy readable on part_config for select using (true);
+        create policy \"Only a\" on part_config as restrictive to anon, \"Some readers\" using (parent_table = 'a') with check (control <> 'it''s')"
+    move
+    [ "$(in_new postgres "$query")" = $'0\na' ] || die "an extension's table has lost its row-level security: $(in_new postgres "$query")"
+    in_new postgres 'alter table part_config no force row level security; drop policy "Only a" on part_config'
+    fails_with 'the copy has 2 unintended differences' compare_all new "$var/final" locked
+    echo "    an extension's table keeps its row-level security and its policies"
 }
 
 routine_is_not_shown() {

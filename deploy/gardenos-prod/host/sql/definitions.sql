@@ -75,6 +75,15 @@ facts(object, aspect, value, expression, part_of, needs, target) as (
     union all select object, 'privileges of ' || role, now, null, part_of, needs,
             case when type in ('function', 'procedure', 'aggregate') then 'routine' when type in ('schema', 'sequence', 'type') then type when type = 'server' then 'foreign server' else 'table' end || ' ' || identity
         from privileges where case when part_of is not null and grantee < 16384 then now <> initial else now <> '' end
+    -- A dump omits the row-level security of an extension's tables, so the expression is the SQL that restores it. Queues have their own script.
+    union all select object, aspect, null, statement, part_of, needs, null from objects join pg_class c on (c.tableoid, c.oid) = (classid, objid), lateral (
+            select 'row security', format('alter table %s enable row level security', identity) where relrowsecurity
+            union all select 'row security of the owner', format('alter table %s force row level security', identity) where relforcerowsecurity
+            union all select 'row security policy ' || quote_ident(policyname), format('drop policy if exists %1$I on %2$s; create policy %1$I on %2$s as %3$s for %4$s to %5$s%6$s%7$s',
+                    policyname, identity, permissive, cmd, (select string_agg(quote_ident(role), ', ' order by role) from unnest(roles) role),
+                    ' using (' || qual || ')', ' with check (' || with_check || ')')
+                from pg_policies where (schemaname::text, tablename) = ((select nspname::text from pg_namespace where oid = relnamespace), relname)) statements(aspect, statement)
+        where type = 'table' and part_of not in ('PostgreSQL', 'pgmq')
     union all select 'extension ' || quote_ident(extname), 'version', extversion, null, null, (select extname from gone where oid = e.oid), null from pg_extension e
     union all select 'publication ' || quote_ident(pubname), format('table %I.%I', schemaname, tablename),
             (select nullif(jsonb_array_length(to_jsonb(t) -> 'attnames'), 0) || ' columns' from pg_publication_rel r join pg_publication p on p.oid = prpubid
