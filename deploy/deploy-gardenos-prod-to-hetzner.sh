@@ -206,14 +206,25 @@ check() {
     read_options
 }
 
+# yes_or_no QUESTION: both answers are kept and the run continues, so a slip must not count as no.
+yes_or_no() {
+    while printf '%s Type yes or no: ' "$1" >&2 && read -r answer; do
+        case $answer in [Yy] | [Yy][Ee][Ss]) return 0 ;; [Nn] | [Nn][Oo]) return 1 ;; esac
+    done
+    die "nothing was changed"
+}
+
 # answer_questions: see gardenos-prod/host/questions.sh.
 answer_questions() {
     on_host "touch $received/questions && cat $received/questions" </dev/null >"$work/questions"
     # The login scripts of the host may print other lines.
     grep -E '^[A-Z_]+ [a-z]+ [a-z-]+ ' "$work/questions" >"$work/open" || return 0
     while read -r option value otherwise question <&3; do
-        confirmed "$question" || value=$otherwise
-        [ "$value" != - ] || die "nothing was changed"
+        if [ "$otherwise" = - ]; then
+            confirmed "$question" || die "the answer was not 'yes', so nothing was changed"
+        else
+            yes_or_no "$question" || value=$otherwise
+        fi
         echo "$option=$value"
     done 3<"$work/open" >"$work/answers"
     on_host "cat >>$received/options" <"$work/answers"

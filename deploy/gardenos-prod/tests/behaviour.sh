@@ -5,6 +5,7 @@
 
 behaviour_checks() {
     local check
+    choices_need_yes_or_no
     chmod 711 "$work"
     install_missing postgresql-15-partman=/usr/share/postgresql/15/extension/pg_partman.control
     for check in unlogged_rows_survive upgrade_keeps_unlogged results_stay_the_same dependents_are_omitted protections_are_not_omitted \
@@ -14,6 +15,23 @@ behaviour_checks() {
         between_servers "$check" &
         wait $! || die "$check has failed"
     done
+}
+
+# answered INPUT: prints the option that the operator's machine sends after a question with two lasting answers.
+answered() {
+    # shellcheck disable=SC2016 # for that shell
+    printf '%b' "$1" | work=$work sh -euc '. "$0/lib/laptop.sh"; received=.
+        eval "$(sed -n "/^\(yes_or_no\|answer_questions\)() {/,/^}/p" "$0/deploy-gardenos-prod-to-hetzner.sh")"
+        on_host() { case $1 in touch*) echo "SIGN_UPS closed open Close sign-ups?" ;; *) cat ;; esac; }
+        answer_questions' "$project/deploy" 2>/dev/null || echo stopped
+}
+
+choices_need_yes_or_no() {
+    local pair
+    for pair in 'yes\n=closed' 'y\n=closed' 'Yes\n=closed' 'no\n=open' 'N\n=open' '\nyse\nyes\n=closed'; do
+        [ "$(answered "${pair%=*}")" = "SIGN_UPS=${pair#*=}" ] || die "the answer ${pair%=*} gives $(answered "${pair%=*}")"
+    done
+    [ "$(answered '')" = stopped ] || die "the end of the input counts as an answer"
 }
 
 # between_servers FUNCTION: runs it with the host's functions, an empty old server and a bootstrapped new one. Needs a subshell.
