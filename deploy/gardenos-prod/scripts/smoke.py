@@ -284,9 +284,13 @@ def passes(service: str, test: Callable[[], str], wait_s: float) -> bool:
             print(f"    {service}: {test()}", flush=True)
             return True
         except ERRORS as error:
+            reason = error if isinstance(error, Failure) else repr(error)
             if time.monotonic() + pause >= end:
-                print(f"    {service} FAILED: {error if isinstance(error, Failure) else repr(error)}", flush=True)
+                print(f"    {service} FAILED: {reason}", flush=True)
                 return False
+            # The last pause that grows, so this is printed once. During a move, clients wait meanwhile.
+            if pause == 4:
+                print(f"    {service} is tried for {end - time.monotonic():.0f} s more: {reason}", flush=True)
         time.sleep(pause)
         pause = min(2 * pause, 5)
 
