@@ -276,6 +276,7 @@ agent_two_lost() {
     await 240 "three nodes are ready" ready_nodes 3
     check_replacement $agent_page
     finish_application
+    ! has_log "$(member_on node1)" 'demoted self because DCS' || die "the new members of etcd have stopped the primary"
 }
 no_member_is_ready() { [[ $(kubectl get pods -l app=postgres -o 'jsonpath={.items[*].status.conditions[?(@.type=="Ready")].status}') != *True* ]]; }
 
