@@ -26,9 +26,14 @@ pub async fn until<T>(limit: Duration, check: impl AsyncFn() -> Check<T>) -> Che
             Ok(Err(reason)) => why = reason,
             Err(_) => break,
         }
-        sleep((began.elapsed() / 20).clamp(POLL.0, POLL.1)).await;
+        between_checks(began).await;
     }
     Err(why)
+}
+
+/// Sleeps for longer the longer the wait has lasted.
+pub async fn between_checks(began: Instant) {
+    sleep((began.elapsed() / 20).clamp(POLL.0, POLL.1)).await;
 }
 
 /// One cluster, and the session that reaches it.

@@ -3,6 +3,7 @@
 use super::old_primary::{possible_primary, release_lock};
 use crate::access::cluster::Cluster;
 use crate::access::session::{QUESTION_LIMIT, Session};
+use crate::access::wait::between_checks;
 use crate::args::Resume;
 use crate::args::{DemoteCluster, Group, Pause, PromoteCluster};
 use crate::error::{CtlError, CtlResult, declined, says};
@@ -17,6 +18,7 @@ use proto::wal::Lsn;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// Interval between reads of the cluster.
 const POLL: Duration = Duration::from_secs(1);
@@ -144,13 +146,14 @@ async fn wait(cluster: &Cluster, wanted: bool, verb: &str) -> CtlResult<Option<S
             .collect()
     };
     let before = revisions(cluster);
-    let rounds = cluster.config.timing.loop_wait().as_secs() + 1;
+    let limit = cluster.config.timing.loop_wait() + Duration::from_secs(1);
+    let began = Instant::now();
     let mut now = cluster.read_again().await?;
-    for _ in 0..rounds {
+    while began.elapsed() < limit {
         if now.members().all(|(_, record)| record.pause == wanted) {
             return Ok(None);
         }
-        tokio::time::sleep(POLL).await;
+        between_checks(began).await;
         now = now.read_again().await?;
     }
     let after = revisions(&now);
@@ -163,7 +166,7 @@ async fn wait(cluster: &Cluster, wanted: bool, verb: &str) -> CtlResult<Option<S
         format!(
             "{} members didn't recognized {verb} state after {} seconds",
             unaware.join(", "),
-            rounds - 1
+            cluster.config.timing.loop_wait().as_secs()
         )
     }))
 }

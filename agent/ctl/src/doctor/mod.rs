@@ -222,9 +222,6 @@ async fn diagnose(
         cluster = look().await?;
         findings = examine(session, &mut cluster).await?;
     }
-    findings.extend(copies::findings(session, &cluster).await);
-    let failures = versions::next_start(session, &cluster).await;
-    members::add_start_failures(&mut findings, failures);
     Ok((cluster, findings))
 }
 
@@ -307,8 +304,21 @@ fn print(cluster: &Cluster, mut findings: Vec<Finding>, all: bool) {
 /// Collects the facts, and runs the checks.
 async fn examine(session: &Session, cluster: &mut Cluster) -> CtlResult<Vec<Finding>> {
     cluster.add_etcd_majority().await;
+    // The profiles come first, because they and the logins together could use up a full server's reserved connections.
     session.add_complete_profiles(cluster).await;
-    let cluster = &*cluster;
+    let (findings, copies, failures) = tokio::join!(
+        examine_running(session, cluster),
+        copies::findings(session, cluster),
+        versions::next_start(session, cluster)
+    );
+    let mut findings = findings?;
+    findings.extend(copies);
+    members::add_start_failures(&mut findings, failures);
+    Ok(findings)
+}
+
+/// The checks of the cluster as it runs now.
+async fn examine_running(session: &Session, cluster: &Cluster) -> CtlResult<Vec<Finding>> {
     let config = session.config();
     let etcd = async {
         let store = Store::ask(cluster).await;
