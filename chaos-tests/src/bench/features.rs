@@ -6,8 +6,8 @@ use crate::cluster::Cluster;
 use crate::member::Member;
 use crate::report::median;
 use crate::steps::{REST, SETTLE_LIMIT};
-use crate::template::SCOPE;
-use crate::{http, process};
+use crate::template::{SCOPE, SUPERUSER_PASSWORD};
+use crate::{http, process, wait};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Map, Value, json};
 use std::process::Command;
@@ -140,7 +140,14 @@ async fn fill(cluster: &Cluster, factor: usize) -> Result<()> {
         let edit = ["edit-config", SCOPE, "--force", "--pg", &setting];
         cluster.ctl_ok(&edit).await?;
     }
-    leader.sql("CHECKPOINT").await?;
+    // One attempt has a time limit, which is too short for the files of a hundred databases on a slow disk.
+    let checkpoint = || async {
+        leader
+            .sql("CHECKPOINT")
+            .await
+            .map_err(|err| err.to_string())
+    };
+    wait::until("a checkpoint", SETTLE_LIMIT, checkpoint).await?;
     cluster.steady(REST, SETTLE_LIMIT).await.map(drop)
 }
 
@@ -206,6 +213,7 @@ impl Bench<'_> {
         let filled = filled.replace("NEW", &fastrand::u32(..).to_string());
         let mut command = Command::new(&self.cluster.binaries().ctl);
         command.env("HOME", self.cluster.dir().join("ctl"));
+        command.env("PGPASSWORD", SUPERUSER_PASSWORD);
         command.arg("-c").arg(&self.cluster.member(0)?.config);
         command.args(filled.split(' '));
         let begin = Instant::now();
