@@ -358,4 +358,5 @@ step_compare() {
 unchanged() { cmp -s "$var/final/facts" <(all_old_facts contents); }
 
 # same_definitions: succeeds if the old database still has the definitions that the step `backup` has tried.
-same_definitions() { cmp -s <(grep -svE '"aspect": "(rows|values|position|content)"' "$var/backup/facts") <(all_old_facts); }
+# cmp would stop reading at the first difference, and the client would print "Broken pipe".
+same_definitions() { [ "$(grep -svE '"aspect": "(rows|values|position|content)"' "$var/backup/facts")" = "$(all_old_facts)" ]; }

@@ -6,6 +6,7 @@
 behaviour_checks() {
     local check
     choices_need_yes_or_no
+    changed_definitions_are_read_to_the_end
     chmod 711 "$work"
     install_missing postgresql-15-partman=/usr/share/postgresql/15/extension/pg_partman.control
     for check in unlogged_rows_survive upgrade_keeps_unlogged results_stay_the_same dependents_are_omitted protections_are_not_omitted \
@@ -24,6 +25,15 @@ answered() {
         eval "$(sed -n "/^\(yes_or_no\|answer_questions\)() {/,/^}/p" "$0/deploy-gardenos-prod-to-hetzner.sh")"
         on_host() { case $1 in touch*) echo "SIGN_UPS closed open Close sign-ups?" ;; *) cat ;; esac; }
         answer_questions' "$project/deploy" 2>/dev/null || echo stopped
+}
+
+# A client that is cut off prints "Broken pipe" into the next step's output.
+changed_definitions_are_read_to_the_end() {
+    mkdir -p "$work/changed/backup"
+    echo earlier >"$work/changed/backup/facts"
+    # shellcheck disable=SC2016 # for that shell
+    var=$work/changed bash -c 'source "$0"; all_old_facts() { seq 500000 && touch "$var/read"; }; ! same_definitions && [ -e "$var/read" ]' \
+        "$project/deploy/gardenos-prod/host/data.sh" || die "changed definitions are missed, or their query is cut off"
 }
 
 choices_need_yes_or_no() {
