@@ -39,7 +39,7 @@ pub(super) async fn session(ctx: &PgContext, database: Option<&str>) -> Result<C
 
 /// The first column of a query's rows.
 pub(super) async fn texts(client: &Client, query: &str) -> Result<BTreeSet<String>, Failed> {
-    let rows = client.query(query, &[]).await?;
+    let rows = client.query_typed(query, &[]).await?;
     rows.iter()
         .map(|row| Ok(row.try_get::<_, Lossy>(0)?.0))
         .collect()

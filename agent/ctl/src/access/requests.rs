@@ -91,11 +91,15 @@ impl Session {
 
     /// Requests the values in force from the running agents that have responded to [`Self::refresh`].
     pub async fn add_profiles(&self, cluster: &mut Cluster) {
-        self.add_profiles_for(cluster, None).await;
+        cluster.profiles = self.profiles_for(cluster, None).await;
     }
 
-    /// As [`Self::add_profiles`]. With a candidate, only it and the leader are asked, since each logs in to all databases.
-    pub async fn add_profiles_for(&self, cluster: &mut Cluster, candidate: Option<&str>) {
+    /// What [`Self::add_profiles`] adds. With a candidate, only it and the leader are asked, since each logs in to all databases.
+    pub async fn profiles_for(
+        &self,
+        cluster: &Cluster,
+        candidate: Option<&str>,
+    ) -> BTreeMap<MemberName, Profile> {
         let mut urls = cluster.contacts();
         urls.retain(|name, _| {
             (candidate.is_none_or(|it| it == name.as_str()) || cluster.leader() == Some(name))
@@ -105,7 +109,7 @@ impl Session {
                     .member(name)
                     .is_some_and(|record| record.is_running())
         });
-        cluster.profiles = self.profiles(&cluster.scope, &urls, 0).await;
+        self.profiles(&cluster.scope, &urls, 0).await
     }
 
     /// As [`Self::add_profiles`], and repeats the request for as long as a member gets to further databases.

@@ -151,10 +151,11 @@ async fn examine(
     args: &Switchover,
 ) -> CtlResult<()> {
     if !args.now {
-        refuse_last_stop(session, cluster).await?;
-        super::routes::refuse_unrouted(session, cluster, candidate).await?;
         let named = candidate.filter(|name| !name.is_empty());
-        session.add_profiles_for(cluster, named).await;
+        let profiles = async { Ok(session.profiles_for(cluster, named).await) };
+        let ((), profiles) = tokio::try_join!(refuse_last_stop(session, cluster), profiles)?;
+        cluster.profiles = profiles;
+        super::routes::refuse_unrouted(session, cluster, candidate).await?;
     }
     if !args.drop_logical_slots {
         refuse_lost_slots(cluster)?;

@@ -132,14 +132,14 @@ async fn load(
     }
 }
 
-/// A sentence that names the large databases without the extensions, if there are any and prewarming is on.
+/// A sentence that names the large ones among the busiest databases without the extensions, if there are any and prewarming is on.
 pub async fn advice(ctx: &PgContext) -> Option<String> {
     if ctx.cluster().native.prewarm_timeout.0 == 0 {
         return None;
     }
     let mut cold = Vec::new();
     let search = async {
-        for name in databases(ctx).await? {
+        for name in databases(ctx).await?.into_iter().take(PLAIN_DATABASES_MAX) {
             let client = session(ctx, Some(&name)).await?;
             if schemas(&client).await?.is_none()
                 && client.query_one(IS_LARGE, &[]).await?.try_get(0)?

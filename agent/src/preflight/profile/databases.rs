@@ -140,13 +140,24 @@ fn note_failure(database: &str, Failed(err): &Failed, profile: &mut Profile) {
 
 async fn needs_of(ctx: &PgContext, database: &str) -> Result<Needs, Failed> {
     let client = session(ctx, Some(database)).await?;
-    let mut changed_collations = texts(&client, COLLATIONS).await?;
-    if ctx.major_version().await.map_err(|_| Failed::silent())? >= 15 {
-        changed_collations.extend(texts(&client, DEFAULT_COLLATION).await?);
-    }
+    let is_recorded = ctx.major_version().await.map_err(|_| Failed::silent())? >= 15;
+    let default = async {
+        match is_recorded {
+            true => texts(&client, DEFAULT_COLLATION).await,
+            false => Ok(BTreeSet::new()),
+        }
+    };
+    // The queries share one round trip.
+    let (mut changed_collations, default, libraries, unlogged_tables) = tokio::try_join!(
+        texts(&client, COLLATIONS),
+        default,
+        texts(&client, LIBRARIES),
+        texts(&client, UNLOGGED)
+    )?;
+    changed_collations.extend(default);
     Ok(Needs {
-        libraries: texts(&client, LIBRARIES).await?,
-        unlogged_tables: texts(&client, UNLOGGED).await?,
+        libraries,
+        unlogged_tables,
         changed_collations,
     })
 }
