@@ -45,16 +45,12 @@ pub(super) async fn patch(State(shared): State<Arc<Shared>>, Body(mut changes): 
     let Some(snapshot) = shared.state.etcd.read(limit).await else {
         return Answer::page(503);
     };
-    let ConfigRecord::Document {
-        mut document,
-        modified,
-    } = ClusterView::read(&snapshot).config
-    else {
+    let ConfigRecord::Document { document, modified } = ClusterView::read(&snapshot).config else {
         return Answer::page_because(503, NOTHING_TO_MERGE_INTO);
     };
     let newer = newer_than(&shared, modified);
     let replaces = newer.is_some();
-    document = newer.unwrap_or(document);
+    let mut document = newer.unwrap_or_else(|| Arc::unwrap_or_clone(document));
     if let Err(why) = garden_config::hidden::keep(&document, &mut changes) {
         return Answer::text(400, why);
     }

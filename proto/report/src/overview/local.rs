@@ -54,6 +54,9 @@ pub fn failover_ready(published: &Published, now: MonoTime) -> Option<bool> {
     // A standby that is missing from `pg_stat_replication` may be running or down. Return a result
     // only if it is the same in both cases.
     let if_running = Forecast::of(&facts).is_ready();
+    if unconfirmed.is_empty() {
+        return if_running;
+    }
     for name in &unconfirmed {
         facts.view.members.get_mut(name)?.record.state = Some(SILENT.to_owned());
     }

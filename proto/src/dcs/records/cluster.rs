@@ -6,6 +6,7 @@ use crate::wal::{Lsn, Timeline};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// The value of `/initialize`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,8 +46,8 @@ pub enum ConfigRecord {
     Absent,
     /// A document, and the revision at which it was written.
     Document {
-        /// The JSON object as it is stored.
-        document: Map<String, Value>,
+        /// The JSON object as it is stored. It is shared, because each forecast copies the view several times.
+        document: Arc<Map<String, Value>>,
         /// The key's revision, for compare-and-set.
         modified: Revision,
     },
@@ -63,7 +64,10 @@ impl ConfigRecord {
     /// Reads a value.
     pub fn parse(value: &str, modified: Revision) -> Self {
         match object(value) {
-            Ok(document) => Self::Document { document, modified },
+            Ok(document) => Self::Document {
+                document: Arc::new(document),
+                modified,
+            },
             Err(problem) => Self::Garbled { problem, modified },
         }
     }

@@ -39,9 +39,10 @@ pub fn write_mode(cx: &mut Context) {
         // Without `bootstrap.dcs`, an adopted cluster has no `/config`, or an empty one. Any other is restored first.
         _ if view.config.document().is_none() && !cx.settings.dynamic.is_empty() => return,
         ConfigRecord::Absent => (Map::new(), Compare::Absent(Key::Config)),
-        ConfigRecord::Document { document, modified } => {
-            (document.clone(), Compare::Unchanged(Key::Config, *modified))
-        }
+        ConfigRecord::Document { document, modified } => (
+            Map::clone(document),
+            Compare::Unchanged(Key::Config, *modified),
+        ),
         ConfigRecord::Garbled { .. } => return,
     };
     // An invalid value is the owner's to correct.
