@@ -213,9 +213,48 @@ fn is_covered(seen: &Observation, memory: &Memory, settings: &Settings) -> bool 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::rest::fixture;
+    use proto::core::seen::HeartbeatSeen;
     use proto::dcs::{ClusterView, FailoverRecord, SyncRecord};
     use proto::ids::Revision;
     use serde_json::json;
+    use std::time::Duration;
+
+    /// The leader's agent exits at the time 0, and its PostgreSQL commits until `last_commit`.
+    fn last_sign_without_agent(last_commit: u8) -> Option<WallTime> {
+        let (settings, memory) = (fixture::settings(json!({}), json!({})), Memory::default());
+        let keys = [("leader", "b"), ("members/b", r#"{"state":"running"}"#)];
+        let heartbeat = HeartbeatSeen {
+            at: fixture::NOW,
+            next: Duration::from_millis(250),
+            lease_left: Duration::from_secs(6),
+        };
+        let mut seen = Observation {
+            now: fixture::NOW,
+            heartbeats: [("b".into(), heartbeat)].into(),
+            ..Observation::default()
+        };
+        seen.dcs.view = Some(fixture::view(&keys));
+        let mut silence = Silence::default();
+        for _ in 0..2 {
+            silence.note(&seen, &memory, &settings, &Reason::FollowingBlind);
+        }
+        seen.heartbeats.clear();
+        silence.note(&seen, &memory, &settings, &Reason::FollowingBlind);
+        (seen.now, seen.wall) = (fixture::NOW + Duration::from_secs(59), WallTime(59_000));
+        seen.postgres.process = Process::Alive { pid: 1 };
+        seen.postgres.sql = Sql::Sample(Box::new(SqlSample {
+            replayed_timestamp: Some(format!("1970-01-01 00:00:{last_commit:02}+00")),
+            ..SqlSample::default()
+        }));
+        last_sign(&seen, &silence)
+    }
+
+    #[test]
+    fn a_primary_without_its_agent_works_until_haproxy_closes_its_sessions() {
+        assert_eq!(last_sign_without_agent(5), Some(WallTime(5_000)));
+        assert_eq!(last_sign_without_agent(50), Some(WallTime(20_000)));
+    }
 
     #[test]
     fn only_a_synchronous_standby_is_certain_to_have_all_commits() {
@@ -247,7 +286,7 @@ mod tests {
                 synchronous_commit: commit.to_owned(),
                 ..SqlSample::default()
             }));
-            let mut settings = crate::rest::fixture::settings(json!({}), json!({}));
+            let mut settings = fixture::settings(json!({}), json!({}));
             settings.me = MemberName::from("b");
             settings.cluster.synchronous_mode = mode;
             let (fresh, mut restored) = (Memory::default(), Memory::default());

@@ -9,9 +9,8 @@ use proto::ids::MemberName;
 use proto::time::MonoTime;
 use std::time::Duration;
 
-/// The time for five failed health checks, from the last heartbeat.
-const REFUSED_CHECKS: Duration = Duration::from_millis(1300);
-const UNANSWERED_CHECKS: Duration = Duration::from_millis(6300);
+/// How long the shipped HAProxy keeps the sessions of a primary that fails its health check and has no successor.
+const SESSIONS_KEPT: Duration = Duration::from_secs(20);
 
 /// What a standby has noticed of its leader. Unlike the memory of the rules, it outlasts the leader's lock.
 #[derive(Clone, Debug, Default)]
@@ -21,8 +20,6 @@ pub struct Silence {
     worked: Option<MonoTime>,
     /// The last sign of the leader's agent.
     agent: Option<MonoTime>,
-    /// The connection of its heartbeats has ended without a silence before, so the agent has exited.
-    exited: bool,
     /// An operator has asked for another leader.
     requested: bool,
     /// The leader's PostgreSQL is stopping or stopped.
@@ -36,16 +33,10 @@ impl Silence {
         self.worked
     }
 
-    /// When the shipped HAProxy gives up the last leader for the silence of its agent, even if PostgreSQL goes on.
+    /// When the shipped HAProxy closes the sessions of the last leader for the silence of its agent, even if PostgreSQL
+    /// continues.
     pub fn unrouted(&self) -> Option<MonoTime> {
-        Some(
-            self.agent?
-                + if self.exited {
-                    REFUSED_CHECKS
-                } else {
-                    UNANSWERED_CHECKS
-                },
-        )
+        Some(self.agent? + SESSIONS_KEPT)
     }
 
     /// Takes note of a decision, and returns the lines that begin a failover in the log.
@@ -67,12 +58,6 @@ impl Silence {
             let record = view.member(&leader);
             let heartbeat = seen.heartbeats.get(&leader).map(|heartbeat| heartbeat.at);
             self.agent = self.agent.max(heartbeat).max(memory.doubt.heard());
-            if self
-                .agent
-                .is_some_and(|at| seen.now.since(at) < REFUSED_CHECKS)
-            {
-                self.exited = heartbeat.is_none();
-            }
             if record.is_some_and(|record| {
                 record.is_running() && !record.trouble.is_some_and(Trouble::is_outage)
             }) {
