@@ -9,6 +9,7 @@ pub mod order;
 pub mod patience;
 pub mod poolers;
 pub mod preparation;
+pub mod profiles;
 pub mod progress;
 pub mod records;
 pub mod requester;

@@ -12,7 +12,6 @@ use garden_client::http::{HttpError, HttpResponse};
 use garden_report::overview::NoReport;
 use garden_report::rest::MemberReport;
 use garden_report::rest::live::{self, Answer};
-use garden_report::rest::profile::Profile;
 use garden_report::rest::records;
 use hyper::Method;
 use proto::dcs::{MemberRecord, PgState, Snapshot};
@@ -21,7 +20,7 @@ use proto::lease::peer::{self, Identity};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::task::JoinSet;
 
 /// The response or error of each member.
@@ -29,9 +28,6 @@ pub type Answers = BTreeMap<MemberName, Result<HttpResponse, HttpError>>;
 
 /// Timeout of a status request, short enough for `list` to show a dead member within two seconds.
 pub const ASK_LIMIT: Duration = Duration::from_secs(1);
-
-/// An agent takes up to 6 s for its profile.
-const PROFILE_LIMIT: Duration = Duration::from_secs(7);
 
 impl Session {
     /// Updates the member data that was read from etcd with the status that each agent reports now.
@@ -87,75 +83,6 @@ impl Session {
             Some((name, report(&response)?))
         });
         reports.collect()
-    }
-
-    /// Requests the values in force from the running agents that have responded to [`Self::refresh`].
-    pub async fn add_profiles(&self, cluster: &mut Cluster) {
-        cluster.profiles = self.profiles_for(cluster, None).await;
-    }
-
-    /// What [`Self::add_profiles`] adds. With a candidate, only it and the leader are asked, since each logs in to all databases.
-    pub async fn profiles_for(
-        &self,
-        cluster: &Cluster,
-        candidate: Option<&str>,
-    ) -> BTreeMap<MemberName, Profile> {
-        let mut urls = cluster.contacts();
-        urls.retain(|name, _| {
-            (candidate.is_none_or(|it| it == name.as_str()) || cluster.leader() == Some(name))
-                && cluster.words.get(name).is_some_and(Result::is_ok)
-                && cluster
-                    .view
-                    .member(name)
-                    .is_some_and(|record| record.is_running())
-        });
-        self.profiles(&cluster.scope, &urls, 0).await
-    }
-
-    /// As [`Self::add_profiles`], and repeats the request for as long as a member gets to further databases.
-    pub async fn add_complete_profiles(&self, cluster: &mut Cluster) {
-        let began = Instant::now();
-        self.add_profiles(cluster).await;
-        let mut before = usize::MAX;
-        loop {
-            let pending = |name: &MemberName| {
-                cluster
-                    .profiles
-                    .get(name)
-                    .map_or(0, |profile| profile.pending_databases)
-            };
-            let mut urls = cluster.contacts();
-            urls.retain(|name, _| pending(name) > 0);
-            let left = urls.keys().map(pending).sum();
-            if left == 0 || left >= before {
-                return;
-            }
-            before = left;
-            let max_age = began.elapsed() + Duration::from_secs(1);
-            let further = self
-                .profiles(&cluster.scope, &urls, max_age.as_secs())
-                .await;
-            cluster.profiles.extend(further);
-        }
-    }
-
-    async fn profiles(
-        &self,
-        scope: &str,
-        urls: &Contacts,
-        max_age_seconds: u64,
-    ) -> BTreeMap<MemberName, Profile> {
-        let endpoint = match max_age_seconds {
-            0 => String::from("garden/profile"),
-            seconds => format!("garden/profile?max_age={seconds}"),
-        };
-        let answers = self
-            .ask_all(scope, urls, Some(&endpoint), PROFILE_LIMIT)
-            .await;
-        answers
-            .into_iter()
-            .filter_map(|(name, answer)| Some((name, Profile::parse(&answer.ok()?.json().ok()?)?)))
-            .collect()
     }
 
     /// Builds the cluster from the members' responses while etcd is unavailable; `None` if no member responds.

@@ -152,7 +152,7 @@ async fn examine(
 ) -> CtlResult<()> {
     if !args.now {
         let named = candidate.filter(|name| !name.is_empty());
-        let profiles = async { Ok(session.profiles_for(cluster, named).await) };
+        let profiles = async { Ok(session.profiles_for_switchover(cluster, named).await) };
         let ((), profiles) = tokio::try_join!(refuse_last_stop(session, cluster), profiles)?;
         cluster.profiles = profiles;
         super::routes::refuse_unrouted(session, cluster, candidate).await?;

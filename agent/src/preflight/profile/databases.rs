@@ -4,16 +4,25 @@ use crate::clock;
 use crate::postgres::PgContext;
 use crate::postgres::upkeep::database_names;
 use crate::preflight::query::{Failed, session, texts};
+use futures_util::{StreamExt, future, stream};
 use garden_report::rest::profile::Profile;
 use proto::core::reason::Cause;
 use proto::time::MonoTime;
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZero;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 use tokio_postgres::Client;
 
 /// The time for one request. The rest of the databases is reported as not checked, and the next request continues.
 const LIMIT: Duration = Duration::from_secs(4);
+
+/// How many databases are visited at once, at most. Each visit keeps one core busy.
+const SESSIONS_MAX: usize = 4;
+
+/// A server that is nearly full gets one session at a time, so that clients and a failover still find a connection.
+const HAS_ROOM: &str = "SELECT count(*) + 20 <= current_setting('max_connections')::int - \
+    current_setting('superuser_reserved_connections')::int FROM pg_stat_activity WHERE backend_type = 'client backend'";
 
 /// How many refusals are quoted. One rule of `pg_hba.conf` can cause hundreds.
 const REFUSALS_MAX: usize = 5;
@@ -50,19 +59,22 @@ struct Visit {
 pub(crate) struct Databases(BTreeMap<String, Visit>);
 
 impl Databases {
-    /// Adds the findings to `profile`, and returns the libraries that functions need.
+    /// Adds the findings to `profile`, and returns the libraries that functions need. Without `max_age`, all databases
+    /// remain unchecked.
     pub(super) async fn examine(
         &mut self,
         ctx: &PgContext,
         client: &Client,
-        max_age: Duration,
+        max_age: Option<Duration>,
         profile: &mut Profile,
     ) -> Option<BTreeSet<String>> {
         let names = database_names(client).await.ok()?;
-        let since = clock::now() - max_age;
+        let since = clock::now() - max_age.unwrap_or_default();
         // Older results stay, because another client may be collecting them.
         self.0.retain(|name, _| names.contains(name));
-        self.visit(ctx, &names, since).await;
+        if max_age.is_some() {
+            self.visit(ctx, &names, since, sessions(client).await).await;
+        }
         let mut libraries = BTreeSet::new();
         for name in &names {
             let visit = self.since(name, since);
@@ -97,23 +109,37 @@ impl Databases {
     }
 
     /// Visits the databases without a recent result, for [`LIMIT`] at most.
-    async fn visit(&mut self, ctx: &PgContext, names: &[String], since: MonoTime) {
+    async fn visit(&mut self, ctx: &PgContext, names: &[String], since: MonoTime, sessions: usize) {
         let until = Instant::now() + LIMIT;
-        let due: Vec<_> = names
-            .iter()
-            .filter(|name| self.since(name, since).is_none())
-            .collect();
-        for (index, name) in due.into_iter().enumerate() {
-            let needs = match timeout_at(until, needs_of(ctx, name)).await {
+        let mut due = names.to_vec();
+        due.retain(|name| self.since(name, since).is_none());
+        let mut visits = stream::iter(due.into_iter().enumerate())
+            .take_while(|_| future::ready(Instant::now() < until))
+            .map(|(index, name)| async move {
+                (index, timeout_at(until, needs_of(ctx, &name)).await, name)
+            })
+            .buffer_unordered(sessions);
+        while let Some((index, needs, name)) = visits.next().await {
+            let needs = match needs {
                 Ok(needs) => needs,
                 // It has had all the time, and must not keep the next request from the others.
-                Err(_) if index == 0 => Err(Failed::silent()),
-                Err(_) => return,
+                Err(_) if index < sessions => Err(Failed::silent()),
+                Err(_) => continue,
             };
             let at = clock::now();
-            self.0.insert(name.clone(), Visit { at, needs });
+            self.0.insert(name, Visit { at, needs });
         }
     }
+}
+
+/// How many databases may be visited at once.
+async fn sessions(client: &Client) -> usize {
+    let row = client.query_typed_one(HAS_ROOM, &[]).await;
+    match row.and_then(|row| row.try_get(0)) {
+        Ok(true) => std::thread::available_parallelism().map_or(1, NonZero::get),
+        Ok(false) | Err(_) => 1,
+    }
+    .min(SESSIONS_MAX)
 }
 
 /// A system error also hits the applications. The status page shows defects to everybody, so other errors stay apart.

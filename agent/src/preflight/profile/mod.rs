@@ -22,11 +22,12 @@ const TLS_FILES: &str = "SELECT name, setting FROM pg_settings \
 
 const PLUGINS: &str = "SELECT plugin::text FROM pg_replication_slots WHERE plugin IS NOT NULL";
 
-/// `None` if PostgreSQL does not respond. What was found in the databases is reused up to `max_age`.
+/// `None` if PostgreSQL does not respond. What was found in the databases is reused up to `max_age`; without that,
+/// they are not examined.
 pub(crate) async fn collect(
     ctx: &PgContext,
     databases: &mut Databases,
-    max_age: Duration,
+    max_age: Option<Duration>,
 ) -> Option<Profile> {
     let client = session(ctx, None).await.ok()?;
     let mut profile = Profile::default();

@@ -88,7 +88,7 @@ async fn profiles(
         requests.spawn(async move {
             let route = format!("garden/profile?max_age={DATABASES_AGE}");
             let profile = match name == shared.published().settings.me {
-                true => profile::own(&shared, DATABASES_AGE).await,
+                true => profile::own(&shared, Some(DATABASES_AGE)).await,
                 false => Profile::parse(&shared.state.peers.document(&url?, &route, EVERY).await?),
             };
             Some((name, profile?))

@@ -37,7 +37,7 @@ async fn the_names_of_tables_stay_text_in_a_switchover() {
             ..Profile::default()
         };
         let body = json!({ "profile": profile }).to_string();
-        agents.answer("gd-a", "GET /garden/profile", 200, &body);
+        agents.answer("gd-a", "GET /garden/profile?databases=0", 200, &body);
         stays_text(&stage, &["switchover", "--force"], shown);
     }
 }

@@ -38,6 +38,42 @@ fn search_path_and_custom_parameters_are_compared() {
     });
 }
 
+#[test]
+fn a_switchover_examines_the_leaders_databases_only_if_the_candidate_has_a_defect() {
+    cluster_test("next_databases", async {
+        let cluster = prepared(2, json!({"log_connections": "on"}))?;
+        start(&cluster).await?;
+        let (first, second) = (cluster.member(0)?, cluster.member(1)?);
+        first.sql("CREATE DATABASE shop").await?;
+        psql(&cluster, "shop", "CREATE UNLOGGED TABLE cache ()")?;
+        first.sql("CREATE TABLE replayed AS SELECT 1").await?;
+        second.sql_until("TABLE replayed", "1").await?;
+        let visit = "database=shop application_name=garden-agent checks";
+        let switchover = |name| ["switchover", "--force", "--candidate", name];
+
+        let said = cluster.ctl_ok(&switchover("node2")).await?;
+        ensure!(said.contains("new leader: shop.public.cache"), "{said}");
+        ensure!(second.log_since(0).contains(visit), "no visit is logged");
+        ensure!(
+            !first.log_since(0).contains(visit),
+            "the leader was visited"
+        );
+
+        // Both members lack this library, so it is no difference.
+        let function = "CREATE FUNCTION f() RETURNS trigger LANGUAGE c AS 'tcn', 'triggered_change_notification'; \
+            UPDATE pg_proc SET probin = 'absent' WHERE proname = 'f'";
+        second.sql(function).await?;
+        cluster.led_by(1).await?;
+        let library = "SELECT probin FROM pg_proc WHERE proname = 'f'";
+        first.sql_until(library, "absent").await?;
+        let profile = first.ask("GET", "/garden/profile", None).await?.body;
+        ensure!(profile.contains("the library absent"), "{profile}");
+        let said = cluster.ctl_ok(&switchover("node1")).await?;
+        ensure!(!said.contains("if node1 led"), "{said}");
+        Ok(())
+    });
+}
+
 fn with_a_name_in_latin1(encoding: &str) {
     cluster_test("latin1", async {
         let cluster = prepared(2, json!({"wal_level": "logical"}))?;
