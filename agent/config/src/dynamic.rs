@@ -61,6 +61,16 @@ impl fmt::Display for Unknown {
 /// The prefix of the dynamic keys in a configuration file.
 const PREFIX: &str = "bootstrap.dcs.";
 
+/// The sections whose keys are known, as prefixes of dotted paths.
+const SECTIONS: [&str; 6] = [
+    "",
+    "postgresql.",
+    "standby_cluster.",
+    "garden.",
+    "garden.backup.",
+    "garden.backup.s3.",
+];
+
 /// Where [`usable`] leaves `true` for a passphrase that it has removed, so that no member makes plain backups instead.
 pub(crate) const PASSPHRASE: [&str; 3] = ["garden", "backup", "passphrase"];
 
@@ -72,17 +82,14 @@ pub fn problems(document: &Map<String, Value>) -> Vec<Problem> {
 /// Lists the unknown keys of a dynamic configuration. Patroni ignores them silently.
 pub fn unknown(document: &Map<String, Value>) -> Vec<Unknown> {
     let mut found = Vec::new();
-    let backup = ["garden.backup", "garden.backup.s3"];
-    for section in ["", "postgresql", "standby_cluster", "garden"]
-        .into_iter()
-        .chain(backup)
-    {
+    for section in SECTIONS.map(|prefix| prefix.trim_end_matches('.')) {
+        let is_backup = section.starts_with("garden.backup");
         let map = match section {
             "" => Some(document),
             section => at(document, &Vec::from_iter(section.split('.'))).and_then(Value::as_object),
         };
         let mut known = keys::of(format!("{PREFIX}{section}").trim_end_matches('.'));
-        if section == "postgresql" || backup.contains(&section) {
+        if section == "postgresql" || is_backup {
             known.extend(keys::of(section));
         }
         for (key, value) in map.into_iter().flatten() {
@@ -102,12 +109,31 @@ pub fn unknown(document: &Map<String, Value>) -> Vec<Unknown> {
                 key: path(key),
                 meant: match misplaced {
                     true => Some(format!("postgresql.{key}")),
+                    false if !is_backup && has_backup_secret(&path(key), value) => {
+                        Some(String::from("garden.backup"))
+                    }
                     false => nearest(key, &known).map(path),
                 },
             });
         }
     }
     found
+}
+
+/// Whether the key with this dotted path, or one below it, is set and is named like a secret of `garden.backup`.
+fn has_backup_secret(path: &str, value: &Value) -> bool {
+    match value {
+        Value::Null => false,
+        Value::Object(map) => {
+            (map.iter()).any(|(key, value)| has_backup_secret(&format!("{path}.{key}"), value))
+        }
+        _ => {
+            let path = format!(".{}", path.trim_end_matches("_file"));
+            [".passphrase", ".s3.key", ".s3.secret"]
+                .iter()
+                .any(|end| path.ends_with(end))
+        }
+    }
 }
 
 /// Returns a warning for each key that has no effect in the dynamic configuration, because it is read only from each
@@ -183,7 +209,7 @@ fn remove_secrets(usable: &mut Map<String, Value>, document: &Map<String, Value>
     for stray in unknown(document).iter().filter(|it| it.is_of_backup()) {
         encrypts |= stray.meant.as_ref().is_some_and(|it| it.contains("pass"));
         // The name itself may contain dots.
-        for section in ["", "garden.", "garden.backup.", "garden.backup.s3."] {
+        for section in SECTIONS {
             if let Some(name) = stray.key.strip_prefix(section) {
                 let path = Vec::from_iter(section.split_terminator('.').chain([name]));
                 encrypts |= at(document, &path).is_some_and(|it| has_passphrase(name, it));
@@ -364,6 +390,33 @@ mod tests {
                 "unknown key garden.patiense is ignored; did you mean garden.patience?",
             ]
         );
+    }
+
+    #[test]
+    fn a_secret_of_the_backups_in_another_section_does_not_reach_etcd() {
+        for (misplaced, encrypts) in [
+            (json!({"backup": {"passphrase": "s3cr3t"}}), true),
+            (json!({"backups": {"s3": {"secret": "s3cr3t"}}}), false),
+            (json!({"garden": {"passphrase": "s3cr3t"}}), true),
+            (json!({"garden": {"s3": {"key": "s3cr3t"}}}), false),
+            (json!({"garden.backup.passphrase": "s3cr3t"}), true),
+            (json!({"postgresql": {"passphrase": "s3cr3t"}}), true),
+        ] {
+            let document = misplaced.as_object().expect("a mapping");
+            let (stored, problems) = initial(document);
+            let stored = Value::from(stored).to_string();
+            assert!(!stored.contains("s3cr3t"), "{stored}");
+            assert_eq!(problems.len(), 1, "{misplaced}");
+            let refusal = crate::rules::refusal(&Map::new(), document);
+            assert!(refusal.is_some(), "{misplaced}");
+            let in_force = usable(document, &Map::new()).0;
+            let bars_plain_backups = at(&in_force, &PASSPHRASE).is_some();
+            assert_eq!(bars_plain_backups, encrypts, "{misplaced}");
+        }
+        let harmless =
+            json!({"backup": {"owner": "ops", "passphrase": null}, "shop": {"key": "a"}});
+        let harmless = harmless.as_object().expect("a mapping");
+        assert_eq!(crate::rules::refusal(&Map::new(), harmless), None);
     }
 
     #[test]
