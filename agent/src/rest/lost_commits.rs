@@ -6,9 +6,11 @@
 
 use super::shared::Shared;
 use crate::clock;
+use futures_util::future::join_all;
 use garden_report::lost::Tail;
 use garden_report::overview::{change, receipt};
 use proto::dcs::ClusterView;
+use proto::ids::MemberName;
 use proto::time::MonoTime;
 use proto::wal::{Lsn, Timeline};
 use std::collections::BTreeMap;
@@ -71,12 +73,21 @@ async fn was_synchronous(
     tail: &Tail,
     limit: Duration,
 ) -> Option<bool> {
-    let line = receipt::line_of(view?, tail)?;
-    let promoted = line.new_leader.as_deref()?;
-    let url = view?.member(&promoted.into())?.api_url.as_deref()?;
-    let journal = shared.state.peers.journal(url, limit).await?;
-    Some(receipt::was_synchronous(
-        &change::parse(&journal, promoted),
-        line,
-    ))
+    let (view, line) = (view?, receipt::line_of(view?, tail)?);
+    // After a restore, the line names no member, and any of them may have been promoted.
+    let names: Vec<&str> = match &line.new_leader {
+        Some(promoted) => vec![promoted],
+        None => view.members.keys().map(MemberName::as_str).collect(),
+    };
+    let journal = |name: &str| {
+        let (name, member) = (name.to_owned(), view.member(&name.into()));
+        async move {
+            let url = member?.api_url.as_deref()?;
+            let text = shared.state.peers.journal(url, limit).await?;
+            Some(change::parse(&text, &name))
+        }
+    };
+    let journals = join_all(names.into_iter().map(journal)).await;
+    let journals: Vec<_> = journals.into_iter().collect::<Option<_>>()?;
+    Some(receipt::was_synchronous(&journals.concat(), line))
 }

@@ -5,7 +5,10 @@
 
 use anyhow::{Context, Result, ensure};
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, SETTLE_LIMIT};
-use chaos_tests::{Builder, Cluster, Fault, Member, cluster_test, process, session, wait};
+use chaos_tests::template::SCOPE;
+use chaos_tests::{
+    Builder, Cluster, Fault, Member, cluster_test, etcd_api, process, session, wait,
+};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
@@ -261,8 +264,30 @@ async fn failovers(synchronous: bool) -> Result<()> {
         "{rounds} failovers, synchronous: {synchronous}; {written} acknowledged writes; {gone} committed rows missing, \
          {gone_acknowledged} of them acknowledged; {reported} commits reported as lost"
     );
+    forget_earlier_leaders(&cluster).await?;
     timeline_survives_agent_restarts(&cluster).await?;
+    let mut counted = 0;
+    for member in cluster.members() {
+        counted += metric(member).await?;
+    }
+    // After many rounds, the journals no longer cover the first failovers.
+    ensure!(
+        !synchronous || rounds > 2 || counted == 0,
+        "the metrics count {counted}"
+    );
     time_timeline_with_a_frozen_host(&cluster).await
+}
+
+/// Leaves `/history` as a restore does: only its last line names a leader.
+async fn forget_earlier_leaders(cluster: &Cluster) -> Result<()> {
+    let history = cluster.key("history").await?.context("no /history")?;
+    let mut lines: Vec<Vec<Value>> = serde_json::from_str(&history)?;
+    for line in lines.iter_mut().rev().skip(1) {
+        line.truncate(3);
+    }
+    let etcd = [cluster.etcds().first().context("no etcd")?.client_port];
+    let key = format!("/service/{SCOPE}/history");
+    etcd_api::put(&etcd, &key, &serde_json::to_vec(&lines)?).await
 }
 
 /// Restarts only the agents, one at a time, because a stop of the primary would be a newer change of leader.

@@ -38,12 +38,18 @@ pub(super) enum Fate {
     NotCovered,
 }
 
+/// The new leader of this `/history` line. After a restore, the earlier lines name none.
+pub(super) fn promoted(entries: &[Entry], line: &HistoryLine) -> Option<String> {
+    (line.new_leader.clone()).or_else(|| primary_of(entries, line.timeline.next()))
+}
+
 /// What the new leader knew when it took the lock for the promotion in this `/history` line.
 pub(super) fn claim<'e>(entries: &'e [Entry], line: &HistoryLine) -> Option<&'e Evidence> {
     let promotes = |entry: &&Entry| {
         (entry.evidence.as_ref()).is_some_and(|e| e.promotes_to == Some(line.timeline.next()))
     };
-    let own = (entries.iter().rev()).filter(|e| Some(&e.member) == line.new_leader.as_ref());
+    let promoted = promoted(entries, line)?;
+    let own = entries.iter().rev().filter(|e| e.member == promoted);
     own.skip_while(|entry| !promotes(entry))
         .take_while(|entry| !matches!(entry.rule.as_str(), "leading" | "following"))
         .find(|entry| CLAIMS.contains(&entry.rule.as_str()))?

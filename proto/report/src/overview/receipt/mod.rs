@@ -258,7 +258,7 @@ fn of_line(
         fork: line.lsn,
         at: line.timestamp.as_deref().and_then(WallTime::parse),
         from,
-        to: line.new_leader.clone(),
+        to: journal::promoted(sources.entries, line),
         basis,
         tails,
     };

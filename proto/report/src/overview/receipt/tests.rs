@@ -31,13 +31,17 @@ fn back(tails: &[Value]) -> Value {
 }
 
 fn receipts(lines: &[Line], documents: &[(&str, Value)]) -> Vec<Receipt> {
+    let history = r#"[[1, 1000, "", "2030-01-01T00:00:00+00:00", "b"]]"#;
+    receipts_with(history, lines, documents)
+}
+
+fn receipts_with(history: &str, lines: &[Line], documents: &[(&str, Value)]) -> Vec<Receipt> {
     let line = |(member, rule, evidence): &Line| {
         json!({"wall_ms": 0, "member": member, "rule": rule, "evidence": evidence}).to_string()
     };
     let text: Vec<String> = lines.iter().map(line).collect();
     let view = ClusterView {
-        history: HistoryRecord::parse(r#"[[1, 1000, "", "2030-01-01T00:00:00+00:00", "b"]]"#)
-            .unwrap(),
+        history: HistoryRecord::parse(history).unwrap(),
         ..ClusterView::default()
     };
     let documents = documents
@@ -102,6 +106,19 @@ fn nothing_lost_needs_positive_evidence() {
     }
     let released = receipt(&[], false, &[("a", json!({"rule": "following"}))]);
     assert_eq!(released.basis, Basis::OtherSoftware);
+}
+
+/// A restore writes `/history` again, from PostgreSQL's file, which names no members.
+#[test]
+fn a_history_without_leaders_does_not_change_what_was_lost() {
+    for synchronous in [true, false] {
+        let journals = [vec![led()], takeover(synchronous)].concat();
+        let documents = [("a", back(&[tail("a", 1)]))];
+        let found = receipts_with(r#"[[1, 1000, ""]]"#, &journals, &documents);
+        let lost = u64::from(!synchronous);
+        assert_eq!(found[0].lost(), Some(lost), "{found:?}");
+        assert_eq!(found[0].to.as_deref(), Some("b"));
+    }
 }
 
 #[test]
