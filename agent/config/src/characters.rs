@@ -90,6 +90,19 @@ pub fn in_document(document: &Map<String, Value>) -> Vec<String> {
     notes
 }
 
+/// The first key with such a character that `stored` does not have yet, as a message.
+pub fn in_new_key(document: &Map<String, Value>, stored: &Map<String, Value>) -> Option<String> {
+    let none = Map::new();
+    document.iter().find_map(|(key, value)| {
+        let old = stored.get(key);
+        if let Some(odd) = key.chars().find_map(Odd::of).filter(|_| old.is_none()) {
+            return Some(format!("{} contains {odd}", key.trim()));
+        }
+        let old = old.and_then(Value::as_object).unwrap_or(&none);
+        Some(format!("{key}.{}", in_new_key(value.as_object()?, old)?))
+    })
+}
+
 fn visit(path: &str, key: &str, value: &Value, notes: &mut Vec<String>) {
     let mut characters = key
         .chars()

@@ -167,6 +167,14 @@ impl CtlError {
             Self::Unproven { .. } => {
                 "the request was not sent, because the agent has not confirmed its name. See its log"
             }
+            Self::Io { source, .. }
+                if matches!(
+                    source.kind(),
+                    io::ErrorKind::InvalidData | io::ErrorKind::FileTooLarge
+                ) =>
+            {
+                "correct the file, and repeat the command"
+            }
             Self::Io { .. } => "check that the path exists and that you may use it",
         })
     }

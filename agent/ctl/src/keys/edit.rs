@@ -163,10 +163,10 @@ fn changed(before: &Map<String, Value>, args: &EditConfig) -> CtlResult<Map<Stri
     let mut document = before.clone();
     if let Some(file) = &args.replace {
         document = Map::new();
-        merge::patch(&mut document, &read_document(file)?);
+        merge::patch(&mut document, &read_document(file, before)?);
     }
     if let Some(file) = &args.apply {
-        merge::patch(&mut document, &read_document(file)?);
+        merge::patch(&mut document, &read_document(file, before)?);
     }
     let parameters = args
         .pg
@@ -192,18 +192,29 @@ fn changed(before: &Map<String, Value>, args: &EditConfig) -> CtlResult<Map<Stri
     Ok(document)
 }
 
-fn read_document(file: &str) -> CtlResult<Map<String, Value>> {
+fn read_document(file: &str, before: &Map<String, Value>) -> CtlResult<Map<String, Value>> {
     let failed = |source| CtlError::Io {
         what: format!("failed to read {file}"),
         source,
     };
     let text = text::read_argument(Path::new(file), text::SETTINGS_MIB_MAX);
-    parse_document(&text.map_err(failed)?, file)
+    parse_document(&text.map_err(failed)?, file, before)
 }
 
-fn parse_document(text: &str, origin: &str) -> CtlResult<Map<String, Value>> {
+fn parse_document(
+    text: &str,
+    origin: &str,
+    before: &Map<String, Value>,
+) -> CtlResult<Map<String, Value>> {
     match yaml::from_str(text) {
-        Ok(Value::Object(map)) => Ok(map),
+        // YAML does not indent with a no-break space. The section above such a key is empty, and would be deleted.
+        Ok(Value::Object(map)) => match characters::in_new_key(&map, before) {
+            None => Ok(map),
+            Some(found) => says(
+                format!("{origin}: the key {found}"),
+                "correct that line; nothing was changed",
+            ),
+        },
         Ok(_) => says(
             format!("{origin}: expected a YAML mapping"),
             "write keys and values, for example `ttl: 30`; nothing was changed",
@@ -238,7 +249,7 @@ fn edited(cluster: &Cluster, before: &Map<String, Value>) -> CtlResult<Map<Strin
         what: format!("failed to read {}", file.0.display()),
         source,
     })?;
-    parse_document(&text, "the edited configuration")
+    parse_document(&text, "the edited configuration", before)
 }
 
 fn editor() -> CtlResult<Vec<String>> {

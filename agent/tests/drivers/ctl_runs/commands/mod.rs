@@ -316,6 +316,28 @@ async fn edit_config_does_not_overwrite_a_concurrent_change() {
 }
 
 #[tokio::test]
+async fn edit_config_refuses_a_file_that_is_indented_with_no_break_spaces() {
+    let stage = usual().await;
+    let before = stage.value("config").await;
+    for option in ["--apply", "--replace"] {
+        for entry in ["use_slots: true", "pg_hba:"] {
+            let file = format!("postgresql:\n\u{a0}\u{a0}{entry}\n");
+            let outcome = stage.gardenctl(&["edit-config", "--force", option, "-"], &file);
+            assert_eq!(outcome.code, Some(1), "{outcome:?}");
+            assert!(outcome.stderr.contains("no-break space"), "{outcome:?}");
+            assert_eq!(stage.value("config").await, before);
+        }
+    }
+    // A stored key with such a character can be removed.
+    let stored = [("config", "{\"ttl\": 30, \"\u{a0}ttl\": 40}")];
+    stage.put(&stage.usual_but(&stored)).await;
+    let apply = ["edit-config", "--force", "--apply", "-"];
+    let outcome = stage.gardenctl(&apply, "\u{a0}ttl:\n");
+    assert_eq!(outcome.code, Some(0), "{outcome:?}");
+    assert_eq!(stage.value("config").await.unwrap(), r#"{"ttl":30}"#);
+}
+
+#[tokio::test]
 async fn edit_config_refuses_invalid_values_and_warns_of_misspelt_keys() {
     let stage = usual().await;
     let maybe = ["edit-config", "-q", "-s", "synchronous_mode=maybe"];
