@@ -20,8 +20,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Interval between reads of the cluster.
-const POLL: Duration = Duration::from_secs(1);
+/// Interval between two lines of progress.
+const PRINT_EVERY: Duration = Duration::from_secs(1);
 
 /// `pause`.
 pub async fn pause(session: &Session, args: Pause) -> CtlResult<()> {
@@ -303,8 +303,10 @@ async fn change_cluster(
 /// Shows the progress until the leader runs in the target role. There is no timeout, because a
 /// demotion depends on the other cluster.
 async fn follow_change(cluster: &Cluster, old_leader: &MemberName, target: &str) -> CtlResult<()> {
+    let began = Instant::now();
+    let mut printed = began;
     loop {
-        tokio::time::sleep(POLL).await;
+        between_checks(began).await;
         let now = cluster.read_again().await?;
         let leader = now.leader_member();
         let role = leader.and_then(|(_, record)| record.role.as_deref());
@@ -317,6 +319,10 @@ async fn follow_change(cluster: &Cluster, old_leader: &MemberName, target: &str)
         if role == Some(target) && state == Some("running") && demoted {
             return Ok(());
         }
+        if printed.elapsed() < PRINT_EVERY {
+            continue;
+        }
+        printed = Instant::now();
         let unlocked = if now.leader().is_none() {
             "True"
         } else {

@@ -117,6 +117,11 @@ async fn planned(
     let reports = survey::when_applied(session, cluster).await?;
     let health = Health::of(cluster, START_LIMIT);
     let mut cluster = health.reached(session, cluster).await?;
+    // The profiles cost a login to each database, and decide only how the leader is restarted.
+    let plan = Plan::new(&cluster, &reports, all, only);
+    if plan.steps.is_empty() {
+        return Ok((cluster, plan));
+    }
     session.add_complete_profiles(&mut cluster).await;
     let plan = Plan::new(&cluster, &reports, all, only);
     let affected = |name: &MemberName| plan.steps.iter().any(|step| step.member == *name);
