@@ -28,6 +28,8 @@ pub enum Part {
     Costs,
     /// Each command and route, on a usual cluster and with ten times the databases, tables, slots, settings and events.
     Features,
+    /// The commands that need backups, on the same two clusters.
+    BackupCommands,
     /// Errors and pauses of pgbench behind PgBouncer: switchovers, and one `gardenctl roll` for every ten of them.
     Maintenance,
     /// Write gaps of a large, busy database on cloud disks, and of the same steps without an agent. Needs root, cgroup v1 and 25 GB.
@@ -113,6 +115,7 @@ pub async fn run(builder: Builder, parts: &[Part], rounds: usize, shrink: u64) -
             }
             Part::LargeSites => large::procedures::swap(builder, shrink, figures).await?,
             Part::Features => features::measure(builder, rounds, figures).await?,
+            Part::BackupCommands => features::with_backups(builder, rounds, figures).await?,
             Part::Costs => costs::measure(&cluster.await?, figures).await?,
             Part::Upgrade => procedures::upgrade(builder, rounds, figures).await?,
             Part::Restore => procedures::restore(builder, rounds, figures).await?,

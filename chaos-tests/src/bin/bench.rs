@@ -88,6 +88,7 @@ fn run(args: &Args) -> Result<()> {
                     | Part::Upgrade
                     | Part::Restore
                     | Part::Backups
+                    | Part::BackupCommands
                     | Part::LargeUpgrade
                     | Part::LargeRestore
                     | Part::LargeSlowRestore
