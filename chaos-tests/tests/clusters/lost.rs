@@ -264,30 +264,8 @@ async fn failovers(synchronous: bool) -> Result<()> {
         "{rounds} failovers, synchronous: {synchronous}; {written} acknowledged writes; {gone} committed rows missing, \
          {gone_acknowledged} of them acknowledged; {reported} commits reported as lost"
     );
-    forget_earlier_leaders(&cluster).await?;
     timeline_survives_agent_restarts(&cluster).await?;
-    let mut counted = 0;
-    for member in cluster.members() {
-        counted += metric(member).await?;
-    }
-    // After many rounds, the journals no longer cover the first failovers.
-    ensure!(
-        !synchronous || rounds > 2 || counted == 0,
-        "the metrics count {counted}"
-    );
     time_timeline_with_a_frozen_host(&cluster).await
-}
-
-/// Leaves `/history` as a restore does: only its last line names a leader.
-async fn forget_earlier_leaders(cluster: &Cluster) -> Result<()> {
-    let history = cluster.key("history").await?.context("no /history")?;
-    let mut lines: Vec<Vec<Value>> = serde_json::from_str(&history)?;
-    for line in lines.iter_mut().rev().skip(1) {
-        line.truncate(3);
-    }
-    let etcd = [cluster.etcds().first().context("no etcd")?.client_port];
-    let key = format!("/service/{SCOPE}/history");
-    etcd_api::put(&etcd, &key, &serde_json::to_vec(&lines)?).await
 }
 
 /// Restarts only the agents, one at a time, because a stop of the primary would be a newer change of leader.
@@ -341,6 +319,46 @@ fn the_receipt_of_an_asynchronous_failover_counts_exactly_the_missing_rows() {
 #[test]
 fn the_receipt_of_a_synchronous_failover_reports_no_commit_as_lost() {
     cluster_test("lost_synchronous", failovers(true));
+}
+
+#[test]
+fn a_history_without_leaders_does_not_make_unconfirmed_commits_count_as_lost() {
+    cluster_test("lost_nameless", async {
+        let cluster = start(true, false).await?;
+        let before = cluster.settle(SETTLE_LIMIT).await?;
+        lose_under_load(&cluster, before.leader, true).await?;
+        receipt(&cluster, before.timeline, |_| true).await?;
+        Fault::ReturnNode(before.leader).inject(&cluster)?;
+        cluster.settle(SETTLE_LIMIT).await?;
+        let discarded = receipt(&cluster, before.timeline, has_old_leaders_wal).await?;
+        ensure!(discarded["discarded_commits"] != 0, "{discarded}");
+
+        // After a restore, only the last line names a leader.
+        cluster.ctl_ok(&["switchover", "--force"]).await?;
+        cluster.settle(SETTLE_LIMIT).await?;
+        let has_both = |lines: &Value| lines[1].is_array();
+        let mut lines = cluster.key_until("history", "two lines", has_both).await?;
+        lines[0] = json!([lines[0][0], lines[0][1], lines[0][2]]);
+        let etcd = [cluster.etcds().first().context("no etcd")?.client_port];
+        let key = format!("/service/{SCOPE}/history");
+        etcd_api::put(&etcd, &key, lines.to_string().as_bytes()).await?;
+
+        // A new agent has not cached the result.
+        let old = cluster.member(before.leader)?;
+        Fault::KillAgent(before.leader).inject(&cluster)?;
+        old.start()?;
+        cluster.settle(SETTLE_LIMIT).await?;
+        wait::until("no lost commits", SETTLE_LIMIT, || async {
+            match metric(old).await.map_err(|err| err.to_string())? {
+                0 => Ok(()),
+                count => Err(format!("the metric counts {count}")),
+            }
+        })
+        .await?;
+        let said = cluster.ctl_ok(&["lost", "--format", "json"]).await?;
+        ensure!(said.contains("\"synchronous\""), "{said}");
+        Ok(())
+    });
 }
 
 #[test]

@@ -142,7 +142,7 @@ async fn fill(cluster: &Cluster, factor: usize) -> Result<()> {
 /// Adds the ratio of the two sizes to the rows from `first` on, and sorts them.
 fn note_growth(figures: &mut Figures, first: usize) {
     let [usual, tenfold] = SIZES.map(|(_, size)| format!(": {size}"));
-    for (row, values) in figures.rows[first..].to_vec() {
+    for (row, values) in figures.rows.clone().into_iter().skip(first) {
         let Some(name) = row.strip_suffix(&usual) else {
             continue;
         };
