@@ -19,27 +19,23 @@
 
 pub mod member;
 
+pub mod backup;
 pub mod guardian;
 pub mod lease;
 pub mod pooler;
 pub mod postgres;
 pub mod preflight;
-pub mod repository;
 pub mod rest;
 
 mod alarm;
-mod archive;
-mod backup;
 mod checkup;
 pub mod cli;
-mod copy;
 mod events;
 pub mod fuzz_entry;
 pub mod hangup;
 pub mod journal;
 pub mod log;
 mod procedure;
-mod recovery;
 pub mod systemd;
 pub mod watchdog;
 

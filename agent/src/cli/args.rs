@@ -66,7 +66,7 @@ pub enum Invocation {
     /// Run a `restore_command` for PostgreSQL.
     FetchWal(crate::postgres::fetch_wal::Args),
     /// Archive a WAL file for PostgreSQL.
-    ArchivePush(crate::repository::gate::Args),
+    ArchivePush(crate::backup::repository::gate::Args),
     /// Run the checks of `doctor` for the agent.
     Checkup(crate::checkup::child::Args),
     /// Create a staging cluster.
@@ -142,7 +142,7 @@ enum Command {
     FetchWal(crate::postgres::fetch_wal::Args),
     /// The archive_command of garden.backup (started by PostgreSQL)
     #[command(hide = true)]
-    ArchivePush(crate::repository::gate::Args),
+    ArchivePush(crate::backup::repository::gate::Args),
     /// One run of doctor for the metrics (started by the agent)
     #[command(hide = true)]
     Checkup(crate::checkup::child::Args),

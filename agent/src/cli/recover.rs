@@ -1,10 +1,10 @@
 //! `garden-agent recover`: a recovery into a directory, without a cluster or etcd.
 
-use crate::postgres::{PgContext, pgdata};
-use crate::recovery::{
+use crate::backup::recovery::{
     self, History, Programs, Purpose, Recovered, Request, Source, Target, examine, staging,
 };
-use crate::repository::Repository;
+use crate::backup::repository::Repository;
+use crate::postgres::{PgContext, pgdata};
 use anyhow::{Context, Result, bail, ensure};
 use garden_config::{AgentConfig, Loader, Location, env};
 use garden_ctl::moment;

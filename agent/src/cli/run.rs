@@ -42,7 +42,7 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
             ExitCode::from(garden_guardian::main(&words, Box::new(lines)))
         }
         Invocation::FetchWal(args) => crate::postgres::fetch_wal::main(&args),
-        Invocation::ArchivePush(args) => crate::repository::gate::main(&args),
+        Invocation::ArchivePush(args) => crate::backup::repository::gate::main(&args),
         Invocation::Checkup(args) => match crate::checkup::child::main(&args) {
             Ok(()) => Exit::Success.into(),
             Err(err) => failure(&*err),
@@ -174,7 +174,7 @@ fn agent(path: Option<&Path>) -> ExitCode {
         Err(err) => return failure(&err),
     };
     let ended = runtime.block_on(crate::member::run(loader, local, Arc::clone(&telemetry)));
-    crate::copy::stop_server(&config.postgresql.data_dir);
+    crate::backup::copy::stop_server(&config.postgresql.data_dir);
     // Do not wait for background tasks: a task that hangs, for example on a disk, must not block
     // the exit.
     runtime.shutdown_background();

@@ -4,6 +4,11 @@
 /// Prefixes of module paths, each with its replacement below `garden_agent`. The longest matching prefix applies.
 #[rustfmt::skip]
 const RENAMED: &[(&str, &str)] = &[
+    ("garden_agent.backup.archive", "archive"),
+    ("garden_agent.backup.copy", "copy"),
+    ("garden_agent.backup.recovery", "recovery"),
+    ("garden_agent.backup.repository", "repository"),
+    ("garden_agent.backup.schedule", "backup"),
     ("garden_agent.cli.run", "run"),
     ("garden_agent.lease", "etcd"),
     ("garden_agent.lease.peers", "peers"),

@@ -1,7 +1,7 @@
 //! What the REST server gets from the HA loop.
 
 use super::Member;
-use crate::backup::Handle;
+use crate::backup::schedule::Handle;
 use crate::clock;
 use crate::rest::{RestRequest, RestState};
 use garden_report::rest::Published;

@@ -29,7 +29,7 @@ pub(super) fn meaning(
     generation: u64,
 ) -> Result<Meaning, ConfigError> {
     let (mut config, mut notes) = local.effective(dynamic)?;
-    crate::repository::supply(&mut config);
+    crate::backup::repository::supply(&mut config);
     let cluster = ClusterConfig::parse(dynamic);
     notes.extend(cluster.notes.iter().cloned());
     let postgresql = &config.postgresql;

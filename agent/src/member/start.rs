@@ -196,14 +196,14 @@ fn serve(
     member: &Member,
     requests: mpsc::Sender<RestRequest>,
 ) -> impl Future<Output = Result<RestHandle, RestError>> + use<> {
-    let backup = crate::backup::spawn(
+    let backup = crate::backup::schedule::spawn(
         member.context.clone(),
         member.peers.clone(),
         member.etcd.clone(),
         member.published.subscribe(),
     );
     let state = member.rest_state(requests, backup);
-    tokio::spawn(crate::archive::keep_whole(
+    tokio::spawn(crate::backup::archive::keep_whole(
         state.postgres.clone(),
         state.peers.clone(),
         state.published.clone(),

@@ -1,7 +1,7 @@
 //! Whether what the primary archives can be fetched again on this member, and whether another server archives there.
 
 use super::query::{Failed, session};
-use crate::archive::fetch::{Found, fetch};
+use crate::backup::archive::fetch::{Found, fetch};
 use crate::postgres::PgContext;
 use crate::postgres::jobs::archive;
 use crate::postgres::pgdata::history;
@@ -20,7 +20,7 @@ pub(super) async fn problem(ctx: &PgContext) -> Result<Option<Problem>, Failed> 
         // The history file may be missing for the same reason.
         Some(problem) => Ok(Some(problem)),
         // The timelines in another cluster's repository are that cluster's.
-        None if crate::repository::only_reads(&ctx.config()).await => Ok(None),
+        None if crate::backup::repository::only_reads(&ctx.config()).await => Ok(None),
         None => foreign_timeline(ctx).await,
     }
 }
@@ -74,7 +74,7 @@ async fn unusable(ctx: &PgContext) -> Result<Option<Problem>, Failed> {
         let text = "archive_mode is on, but archive_command discards the WAL, so there is no point-in-time recovery";
         return Ok((!is_standby).then(|| Problem::new(Topic::Setting, text)));
     }
-    if crate::repository::only_reads(&ctx.config()).await {
+    if crate::backup::repository::only_reads(&ctx.config()).await {
         return Ok(None);
     }
     let name: Option<String> = match is_standby {
@@ -93,7 +93,7 @@ async fn unusable(ctx: &PgContext) -> Result<Option<Problem>, Failed> {
         Found::Short(bytes) => format!("fetches only {bytes} bytes of"),
         Found::Foreign => String::from("fetches another cluster's file for"),
     };
-    let advice = match crate::repository::is_gate(command) {
+    let advice = match crate::backup::repository::is_gate(command) {
         true => "`gardenctl backup list` checks the repository",
         false => "Check that both commands use the same archive on all members",
     };

@@ -1,10 +1,10 @@
 //! Waits until the archive has all WAL that the primary and its predecessors have written so far.
 
+use crate::backup::recovery::Programs;
 use crate::postgres::context::Archiving;
 use crate::postgres::{PgContext, connect};
-use crate::recovery::Programs;
 use anyhow::{Result, bail, ensure};
-use garden_report::copy::Archived;
+use garden_backup::copy::Archived;
 use proto::wal::Timeline;
 use std::time::{Duration, Instant};
 
@@ -88,7 +88,7 @@ pub async fn archive_now(ctx: &PgContext) -> Result<Archived> {
     Ok(Archived { position, error })
 }
 
-/// Just after a change of leader, the agents have yet to archive what the old leader has left; see [`crate::archive`].
+/// Just after a change of leader, the agents have yet to archive what the old leader has left; see [`crate::backup::archive`].
 /// Fails if a gap remains.
 pub(super) async fn await_former_leaders(programs: &Programs, timeline: Timeline) -> Result<()> {
     let mut wait = GapWait::new(Instant::now());

@@ -2,8 +2,8 @@
 //! operator. A restored directory gets them too, because those in the backup may be outdated or another member's.
 
 use super::state::State;
+use crate::backup::recovery::{create_private, remove};
 use crate::postgres::pgdata::own_files;
-use crate::recovery::{create_private, remove};
 use anyhow::{Context, Result};
 use garden_config::layout::{Layout, Move, OWN_FILES, beside};
 use std::path::Path;

@@ -1,8 +1,8 @@
 //! Exchanges the old and the new data directory. Which directories exist shows how far an earlier attempt has come.
 
 use super::state::{Places, State};
+use crate::backup::recovery::{create_private, remove};
 use crate::postgres::pgdata::{look, own_files, remove_durably, sync_parent};
-use crate::recovery::{create_private, remove};
 use anyhow::{Context, Result};
 use garden_config::layout::{MOVE_FILE, OWN_FILES, PROCEDURE_FILE, beside};
 use proto::core::seen::DataDir;

@@ -3,11 +3,11 @@
 
 use super::state::State;
 use super::{config_files, upgrade};
+use crate::backup::recovery::Private;
+use crate::backup::recovery::Programs;
+use crate::backup::recovery::{self, create_private};
 use crate::postgres::connect::{self, Role};
 use crate::postgres::upkeep;
-use crate::recovery::Private;
-use crate::recovery::Programs;
-use crate::recovery::{self, create_private};
 use anyhow::{Context, Result};
 use garden_config::layout::{Layout, with_suffix};
 use proto::procedure::Report;
@@ -44,7 +44,8 @@ pub(super) async fn rehearse(
             // An interrupted rehearsal has left a stanza of other data.
             recovery::remove(&work)?;
             let created =
-                crate::repository::supports(&scratch.data_dir, &work, &programs.cancel).await;
+                crate::backup::repository::supports(&scratch.data_dir, &work, &programs.cancel)
+                    .await;
             created.context("install a pgBackRest that supports the new version")?;
         }
         config_files::into_scratch(state, &scratch)?;

@@ -2,11 +2,11 @@
 
 use super::state::{Staged, State};
 use super::{config_files, directories, survey, upgrade};
-use crate::postgres::jobs::bootstrap;
-use crate::postgres::{conf, connect, pgdata};
-use crate::recovery::{
+use crate::backup::recovery::{
     self, History, Private, Programs, Purpose, Request, Source, Target, examine,
 };
+use crate::postgres::jobs::bootstrap;
+use crate::postgres::{conf, connect, pgdata};
 use anyhow::{Context, Result, bail};
 use jiff::Timestamp;
 use proto::dcs::{ClusterView, Initialize};

@@ -1,10 +1,10 @@
 //! The last step on the new leader: collects statistics, and reports what is left for the operator.
 
 use super::archive;
+use crate::backup::recovery::Programs;
+use crate::backup::recovery::examine;
 use crate::postgres::{connect, upkeep};
 use crate::preflight::profile::{COLLATIONS, DEFAULT_COLLATION};
-use crate::recovery::Programs;
-use crate::recovery::examine;
 use anyhow::{Context, Result};
 use proto::procedure::{Procedure, Report};
 

@@ -1,7 +1,7 @@
 //! What a member stores about a procedure, in `DATA_DIR.garden`. It survives a reboot.
 
+use crate::backup::recovery::create_private;
 use crate::postgres::pgdata::{remove_durably, write_durably};
-use crate::recovery::create_private;
 use anyhow::{Context, Result};
 use garden_config::layout::{self, Layout, MOVE_FILE, Move, PROCEDURE_FILE, beside, with_suffix};
 use proto::procedure::Report;

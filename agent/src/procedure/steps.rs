@@ -2,9 +2,9 @@
 
 use super::state::State;
 use super::{archive, config_files, directories, restore, review, survey, upgrade};
+use crate::backup::recovery::Programs;
 use crate::postgres::pgdata::kept;
 use crate::postgres::{PgContext, connect};
-use crate::recovery::Programs;
 use anyhow::{Context, Result, bail, ensure};
 use garden_config::layout::Layout;
 use garden_config::{Loader, LocalConfig};

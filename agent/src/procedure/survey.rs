@@ -2,9 +2,9 @@
 
 use super::state::{Places, State};
 use super::{archive, directories, rehearsal};
+use crate::backup::recovery::examine::texts;
+use crate::backup::recovery::{self, Programs};
 use crate::postgres::{PgContext, connect, pgdata};
-use crate::recovery::examine::texts;
-use crate::recovery::{self, Programs};
 use anyhow::{Context, Result, ensure};
 use garden_config::layout::{Layout, Move};
 use garden_config::{AgentConfig, LocalConfig, ReplicaMethod};
@@ -378,7 +378,7 @@ async fn server(
         report.notes.extend(kept.map(|slot| format!("The consumer of slot {slot} must be connected and caught up, or the upgrade goes back.")));
     }
     // The new leader upgrades the stanza of `garden.backup`, and the agent writes its own commands again.
-    let archives = archives && !crate::repository::is_gate(&command);
+    let archives = archives && !crate::backup::repository::is_gate(&command);
     if archives && config.commands.new_archive.is_none() {
         report.obstacles.push("the names of WAL files begin again after an upgrade: set garden.new_archive to a command that prepares the archive".to_owned());
     }

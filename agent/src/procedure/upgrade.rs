@@ -2,10 +2,10 @@
 
 use super::state::{Staged, State};
 use super::{config_files, directories};
+use crate::backup::recovery::Programs;
+use crate::backup::recovery::{PORT, Private, tail};
 use crate::postgres::tool::{self, Tool};
 use crate::postgres::{conf, connect, pgdata};
-use crate::recovery::Programs;
-use crate::recovery::{PORT, Private, tail};
 use anyhow::{Context, Result, bail};
 use garden_config::layout::Layout;
 use proto::procedure::Report;

@@ -1,8 +1,8 @@
 //! Runs one step at a time, independently of the connection that has requested it.
 
 use super::steps::{Order, carry_out};
+use crate::backup::recovery::Programs;
 use crate::postgres::PgContext;
-use crate::recovery::Programs;
 use proto::procedure::{Goal, Report, Step};
 use std::time::Duration;
 use tokio::task::JoinHandle;

@@ -3,10 +3,10 @@
 use super::answer::Answer;
 use super::extract::{MaybeBody, Parameters, Reader};
 use super::shared::Shared;
-use crate::backup::{Refusal, Request};
+use crate::backup::schedule::{Refusal, Request};
 use axum::extract::State;
-use garden_report::backup::Kind;
-use garden_report::backup::state::{Accepted, BackupRequest, TrialRequest};
+use garden_backup::Kind;
+use garden_backup::state::{Accepted, BackupRequest, TrialRequest};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 use std::sync::Arc;

@@ -77,7 +77,7 @@ pub async fn serve(state: RestState) -> Result<RestHandle, RestError> {
     let (tls, current_tls) = watch::channel(loaded?);
     let listeners = bind(&config.restapi).await?;
     // A second agent of this member would have failed to bind.
-    crate::copy::remove_leftover(&state.postgres);
+    crate::backup::copy::remove_leftover(&state.postgres);
     let addresses = listeners
         .iter()
         .filter_map(|l| l.local_addr().ok())

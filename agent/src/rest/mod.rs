@@ -82,7 +82,7 @@ pub struct RestState {
     /// Access to the local PostgreSQL, for `/garden` and `/garden/logins`.
     pub postgres: PgContext,
     /// The state of backups, and the way to request one.
-    pub backup: crate::backup::Handle,
+    pub backup: crate::backup::schedule::Handle,
     /// The findings of `doctor`, for the metrics.
     pub checkup: crate::checkup::Handle,
 }

@@ -44,7 +44,7 @@ pub(super) struct Shared {
     /// Runs the steps of an upgrade or a restore; `None` once this process is ending for one of them.
     pub(super) procedure: tokio::sync::Mutex<Option<crate::procedure::Worker>>,
     /// The copy of `gardenctl restore --copy`.
-    pub(super) copies: crate::copy::Copies,
+    pub(super) copies: crate::backup::copy::Copies,
     /// Which failovers synchronous replication protected, for the metric `garden_lost_commits`.
     pub(super) covers: Covers,
     /// The last responses of the costly checks.

@@ -46,8 +46,10 @@ fn dependencies(crate_dir: &str) -> BTreeSet<String> {
 #[test]
 fn proto_depends_on_plain_data_only() {
     let mut names = dependencies("proto");
+    names.extend(dependencies("proto/backup"));
     names.extend(dependencies("proto/report"));
     names.remove("proto");
+    names.remove("garden-backup");
     let more: Vec<String> = names
         .into_iter()
         .filter(|name| !PROTO_DEPENDENCIES.contains(&name.as_str()))
@@ -58,7 +60,7 @@ fn proto_depends_on_plain_data_only() {
 #[test]
 fn proto_reads_no_clock_no_file_and_no_environment() {
     let mut found = Vec::new();
-    let sources = ["proto/src", "proto/report/src"].map(|dir| root().join(dir));
+    let sources = ["proto/src", "proto/backup/src", "proto/report/src"].map(|dir| root().join(dir));
     let is_test = |part: &std::ffi::OsStr| part == "tests" || part == "tests.rs";
     for path in files(&["rs"]) {
         // Tests may use everything.

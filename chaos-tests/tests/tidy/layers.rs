@@ -7,8 +7,9 @@ use std::path::Path;
 /// The layers, the lowest one first.
 const LAYERS: [&str; 5] = ["seen", "judge", "reason", "decision", "rules"];
 
-const SHIPPED: [&str; 7] = [
+const SHIPPED: [&str; 8] = [
     "proto/src",
+    "proto/backup/src",
     "proto/report/src",
     "agent/src",
     "agent/client/src",

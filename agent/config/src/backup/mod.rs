@@ -8,7 +8,7 @@ mod syntax;
 pub use syntax::{Keep, Location, Syntax};
 
 use crate::secret::Secret;
-use garden_report::backup::Schedule;
+use garden_backup::Schedule;
 use std::path::PathBuf;
 
 /// The effective section.

@@ -1,7 +1,7 @@
 //! The values of `garden.backup` that have a syntax of their own.
 
 use crate::value::{self, parse_int, python_text};
-use garden_report::backup::Schedule;
+use garden_backup::Schedule;
 use serde_json::Value;
 use std::fmt;
 use std::path::PathBuf;

@@ -4,7 +4,7 @@ use crate::access::cluster::Cluster;
 use crate::access::session::{QUESTION_LIMIT, Session};
 use crate::error::chain;
 use garden_client::http::{HttpError, HttpResponse};
-use garden_report::backup::findings::{Replies, Reply};
+use garden_report::findings::{Replies, Reply};
 
 impl Session {
     /// What every member has in memory about the backups.

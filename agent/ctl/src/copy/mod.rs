@@ -12,7 +12,7 @@ use crate::args::{Group, Restore};
 use crate::error::{CtlResult, chain, says};
 use crate::procedure;
 use crate::say;
-use garden_report::copy::{Archived, Point, Request, Stage, Status, Table};
+use garden_backup::copy::{Archived, Point, Request, Stage, Status, Table};
 use hyper::Method;
 use member::Member;
 use proto::procedure::{Goal, LATEST};

@@ -2,8 +2,8 @@
 
 use super::Patient;
 use super::notes::{Concern, Notes};
-use garden_report::backup::State;
-use garden_report::backup::findings::{self, Reply, Topic};
+use garden_backup::State;
+use garden_report::findings::{self, Reply, Topic};
 
 /// The leader's state of the backups.
 pub fn of_leader<'p>(patient: &'p Patient<'_>) -> Option<&'p State> {

@@ -5,7 +5,7 @@ use super::notes::Notes;
 use crate::access::cluster::Cluster;
 use crate::access::session::Session;
 use crate::copy::{REMOVE, existing};
-use garden_report::copy::Stage;
+use garden_backup::copy::Stage;
 
 /// A warning for each open copy. Other checks report the members that do not respond.
 pub async fn findings(session: &Session, cluster: &Cluster) -> Vec<Finding> {

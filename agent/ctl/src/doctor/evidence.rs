@@ -1,7 +1,7 @@
 //! `OK` needs evidence. Checks get the members' data from here, together with a record of those that sent none.
 
 use super::{Agent, Documents, Patient};
-use garden_report::backup::findings::Reply;
+use garden_report::findings::Reply;
 use garden_report::rest::MemberReport;
 use garden_report::rest::live::SILENT;
 use garden_report::rest::member::Slot;

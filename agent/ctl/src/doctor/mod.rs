@@ -42,7 +42,7 @@ use crate::output::table::{Column, Empty, Sheet};
 use crate::output::terminal::{Screen, Tone};
 use crate::{say, sayn};
 use certificates::Certificate;
-use garden_report::backup::findings::Replies;
+use garden_report::findings::Replies;
 use garden_report::overview::Facts;
 use garden_report::overview::NoReport;
 use garden_report::overview::receipt::{self, Receipt};

@@ -7,7 +7,7 @@ use crate::access::cluster::Cluster;
 use crate::access::contacts::Contacts;
 use crate::access::poolers::Poolers;
 use crate::error::{CtlResult, says};
-use garden_report::backup::ownership::Claim;
+use garden_backup::ownership::Claim;
 use proto::config::ClusterConfig;
 use proto::core::judge::defaults;
 use proto::dcs::{Compare, Key, Op, Txn};

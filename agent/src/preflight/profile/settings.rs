@@ -108,7 +108,7 @@ pub(super) async fn read(
             value = configured;
         }
         // It contains this member's paths. The check of the backups compares the repositories.
-        if name == "archive_command" && crate::repository::is_gate(&value) {
+        if name == "archive_command" && crate::backup::repository::is_gate(&value) {
             value = String::from("archive-push");
         }
         if is_text {

@@ -5,7 +5,7 @@ use crate::clock;
 use crate::lease::peers::chain;
 use crate::rest::shared::Shared;
 use garden_client::http::{HttpClient, HttpError, sibling_url};
-use garden_report::backup::findings::{self, Replies, Reply};
+use garden_report::findings::{self, Replies, Reply};
 use garden_report::overview::Facts;
 use hyper::Method;
 use proto::ids::MemberName;

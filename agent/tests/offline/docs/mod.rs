@@ -69,9 +69,9 @@ fn all_series() -> String {
     published.cause = Some(proto::core::reason::Cause::DiskFull);
     let page = garden_report::metrics::page(&published, true, 0, clock::now());
     let (from, to) = (clock::wall(), clock::wall());
-    let state = garden_report::backup::State {
+    let state = garden_backup::State {
         leads: true,
-        restorable: Some(garden_report::backup::Restorable { from, to }),
+        restorable: Some(garden_backup::Restorable { from, to }),
         last_proved: Some(to),
         disk_full_in: Some(1),
         ..Default::default()

@@ -208,8 +208,7 @@ impl Scene {
 
 /// The number of rows up to the last commit that the trial has replayed.
 async fn rows_of_trial(member: &Member) -> Result<String> {
-    let state: garden_report::backup::State =
-        serde_json::from_value(member.document("/backup").await?)?;
+    let state: garden_backup::State = serde_json::from_value(member.document("/backup").await?)?;
     let reached = state.last_trial.and_then(|trial| trial.reached);
     let reached = reached
         .context("the trial has replayed no commit")?

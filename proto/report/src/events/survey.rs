@@ -4,8 +4,8 @@
 //! without a gap or a duplicate.
 
 use super::{Event, Kind, Log};
-use crate::backup::record::Record;
 use crate::text::utc;
+use garden_backup::record::Record;
 use proto::config::ClusterConfig;
 use proto::dcs::{ClusterView, Initialize, Key, Snapshot};
 use proto::ids::{MemberName, SystemId};

@@ -1,8 +1,8 @@
 //! The series of backups and trial restores. A series whose value is unknown is absent.
 
 use super::{Page, Published};
-use crate::backup::State;
-use crate::backup::findings;
+use crate::findings;
+use garden_backup::State;
 use proto::time::WallTime;
 
 /// The rest of the response to `GET /metrics`. A standby reports only whether it can use the repository.

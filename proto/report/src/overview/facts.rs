@@ -1,7 +1,7 @@
 //! The input of an overview: the keys in etcd, and what the members report.
 
 use super::receipt::Receipt;
-use crate::backup::findings::{self, Finding, Replies};
+use crate::findings::{self, Finding, Replies};
 use crate::rest::MemberReport;
 use crate::rest::live::{Heard, SILENT};
 use crate::rest::profile::Profile;

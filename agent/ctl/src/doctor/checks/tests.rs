@@ -4,7 +4,7 @@ use super::super::{Agent, Documents, Finding, Level, Patient, Store};
 use crate::access::cluster::Cluster;
 use garden_client::etcd::{EtcdClient, EtcdMember, EtcdStatus};
 use garden_config::EtcdConfig;
-use garden_report::backup::findings::Reply;
+use garden_report::findings::Reply;
 use garden_report::rest::live::SILENT;
 use garden_report::rest::profile::Profile;
 use garden_report::rest::{MemberReport, records};

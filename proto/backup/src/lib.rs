@@ -1,0 +1,18 @@
+//! Every decision about backups: which cluster writes to a repository, what is due, what can be restored, and from
+//! which backup. This crate is pure, like `garden-proto`.
+
+pub mod catalog;
+pub mod choice;
+pub mod copy;
+pub mod coverage;
+pub mod due;
+pub mod listing;
+pub mod ownership;
+pub mod record;
+pub mod schedule;
+pub mod state;
+pub mod waiting;
+
+pub use catalog::{Backup, Catalog, Kind};
+pub use schedule::{BadSchedule, Schedule};
+pub use state::{Access, Attempt, Gap, Restorable, Running, State, Trial, Work};
