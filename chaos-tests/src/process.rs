@@ -58,6 +58,15 @@ pub struct Launch<'a> {
     pub network: Option<RawFd>,
 }
 
+/// The `PATH` of what the tests start: the system's directories, after the one that `GARDEN_PGBACKREST` names.
+pub fn search_path() -> String {
+    let system = "/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin";
+    match std::env::var("GARDEN_PGBACKREST") {
+        Ok(dir) if !dir.is_empty() => format!("{dir}:{system}"),
+        Ok(_) | Err(_) => system.to_owned(),
+    }
+}
+
 /// A running child process. It has a session of its own, so that Ctrl-C in the terminal does not end it.
 #[derive(Debug)]
 pub struct Process {
@@ -78,7 +87,7 @@ impl Process {
             .args(&launch.args)
             .current_dir(launch.cwd)
             .env_clear();
-        command.env("PATH", "/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin");
+        command.env("PATH", search_path());
         command
             .env("LANG", "C.UTF-8")
             .env("LC_ALL", "C.UTF-8")

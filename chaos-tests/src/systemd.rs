@@ -102,7 +102,7 @@ impl Systemd {
             vec!["--config".into(), member.config.clone().into()];
         args.extend(["--ctl".into(), cluster.binaries().ctl.clone().into()]);
         args.extend(words.iter().map(Into::into));
-        let path = format!("{}:/usr/local/bin:/usr/bin:/bin", self.dir.display());
+        let path = format!("{}:{}", self.dir.display(), crate::process::search_path());
         let task = tokio::task::spawn_blocking(move || {
             let home_text = home.display().to_string();
             let env = BTreeMap::from([("PATH".to_owned(), path), ("HOME".to_owned(), home_text)]);

@@ -1,6 +1,6 @@
 # shellcheck shell=bash
-# Other versions of PostgreSQL and etcd, the released Patroni, and the released version of this project. They are put
-# below target/, and PostgreSQL below /var/cache if the user postgres cannot reach that. Sourced after common.sh.
+# Other versions of PostgreSQL, etcd and pgBackRest, the released Patroni, and the released version of this project. They
+# are put below target/, or below /var/cache if the user postgres must run them and cannot reach that. Sourced after common.sh.
 # shellcheck disable=SC2154 # project is set by common.sh
 
 # postgres_release MAJOR: its last release that conda-forge has.
@@ -35,23 +35,25 @@ conda() {
     touch "$dir/.complete"
 }
 
-# open_to_postgres DIR: whether the user under which root's tests run PostgreSQL can use programs in it.
-open_to_postgres() {
-    mkdir -p "$1"
-    [ "$(id -u)" -ne 0 ] || runuser -u postgres -- test -x "$1"
+# open_cache: prints a directory that the user postgres can reach, under which root's tests run the servers. It is for
+# programs that contain their own path, and so cannot be copied.
+open_cache() {
+    local cache=$project/target/cache
+    mkdir -p "$cache"
+    [ "$(id -u)" -ne 0 ] || runuser -u postgres -- test -x "$cache" || cache=/var/cache/garden-agent-tests
+    echo "$cache"
 }
 
 # postgres_binaries MAJOR: prints the directory of its programs, which are conda-forge's.
 postgres_binaries() {
-    local release cache=$project/target/cache
+    local release cache
     if [ "$1" = 19 ]; then
         debian_postgres "$1"
         return
     fi
     release=$(postgres_release "$1") || return
     command -v micromamba >/dev/null || die "this test takes PostgreSQL $release from conda-forge: install micromamba"
-    # These programs cannot be copied, because they contain their own path.
-    open_to_postgres "$cache" || cache=/var/cache/garden-agent-tests
+    cache=$(open_cache)
     (umask 022 && conda "postgresql=$release" "$cache/conda-postgresql-$release") || return
     echo "$cache/conda-postgresql-$release/bin"
 }
@@ -113,34 +115,70 @@ etcd_binary() {
     echo "$dir/usr/bin/etcd"
 }
 
-# debian_postgres MAJOR: prints the directory of the programs of a PostgreSQL that only Debian's experimental
-# suite has. They need that suite's C library, so each is told to load its libraries from beside it.
-debian_postgres() {
-    local dir=$project/target/cache/debian-postgresql-$1 libraries loader program
-    local bin=$dir/usr/lib/postgresql/$1/bin
-    open_to_postgres "$project/target/cache" || die "PostgreSQL $1 runs from $dir only, which the user postgres cannot reach"
+# debian_without DIR PACKAGE...: lets apt_in take these packages as installed, so that it does not fetch them.
+debian_without() {
+    printf 'Package: %s\nStatus: install ok installed\nArchitecture: all\nVersion: 9999\n\n' "${@:2}" >"$1/apt/status"
+}
+
+# own_libraries DIR PROGRAM...: the programs of another release of Debian need its C library. This tells each of them to
+# load its libraries from where debian_unpack has put them.
+own_libraries() {
+    local dir triplet program loader
+    dir=$(realpath "$1") triplet=$(uname -m)-linux-gnu
+    install_missing patchelf=/usr/bin/patchelf >&2
+    # Debian 12 still has some libraries in /lib.
+    loader=$(find "$dir" -path "*/$triplet/ld-linux-*" -print -quit)
+    for program in "${@:2}"; do
+        # Unlike a RUNPATH, an RPATH also holds for what the libraries and PostgreSQL's modules load.
+        patchelf --set-interpreter "$loader" "$program" &&
+            patchelf --force-rpath --set-rpath "$dir/usr/lib/$triplet:$dir/lib/$triplet" "$program" || return
+    done
+}
+
+# debian_postgres MAJOR: prints the directory of the programs of a PostgreSQL that only Debian's experimental suite has.
+debian_postgres() (
+    umask 022
+    dir=$(open_cache)/debian-postgresql-$1
+    bin=$dir/usr/lib/postgresql/$1/bin
     if [ ! -e "$dir/.complete" ]; then
-        install_missing patchelf=/usr/bin/patchelf >&2
         debian_lists "$dir" sid experimental || return
-        # Debian's own tools count as installed: they are not needed, and in sid their Perl is not always installable.
-        # So does libpq, which is fetched alone, or apt would take the C library from experimental, too.
-        printf 'Package: %s\nStatus: install ok installed\nArchitecture: all\nVersion: 9999\n\n' \
-            postgresql-common postgresql-client-common locales ssl-cert debconf libpq5 >"$dir/apt/status"
+        # Debian's own tools are not needed, and in sid their Perl is not always installable. libpq is fetched alone,
+        # or apt would take the C library from experimental, too.
+        debian_without "$dir" postgresql-common postgresql-client-common locales ssl-cert debconf libpq5
         apt_in "$dir" install --download-only --no-install-recommends "postgresql-$1" "postgresql-client-$1" || return
         # A version moves from experimental to sid when it is released.
         apt_in "$dir" download libpq5/experimental || apt_in "$dir" download libpq5 || return
-        debian_unpack "$dir" lib zlib "postgresql-$1" "postgresql-client-$1" || return
-        libraries=$(realpath "$dir/usr/lib/$(uname -m)-linux-gnu")
-        loader=("$libraries"/ld-linux-*)
-        for program in "$bin"/*; do
-            # Unlike a RUNPATH, an RPATH also holds for what the libraries and PostgreSQL's modules load.
-            patchelf --set-interpreter "${loader[0]}" "$program" &&
-                patchelf --force-rpath --set-rpath "$libraries" "$program" || return
-        done
+        debian_unpack "$dir" lib zlib "postgresql-$1" "postgresql-client-$1" && own_libraries "$dir" "$bin"/* || return
         touch "$dir/.complete"
     fi
     echo "$bin"
-}
+)
+
+# shellcheck disable=SC2034 # for the scripts that source this file
+pgbackrest_names=(debian-12 debian-13 experimental)
+
+# pgbackrest_binary NAME: prints a directory that contains only the pgbackrest of that release of Debian.
+pgbackrest_binary() (
+    umask 022
+    dir=$(open_cache)/debian-pgbackrest-$1
+    case $1 in
+        debian-12) releases=(bookworm) oldest=2.45 ;;
+        debian-13) releases=(trixie) oldest=2.55 ;;
+        # A version moves from experimental to sid.
+        experimental) releases=(sid experimental) oldest=2.60 ;;
+    esac
+    if [ ! -e "$dir/.complete" ]; then
+        debian_lists "$dir" "${releases[@]}" || return
+        debian_without "$dir" postgresql-common
+        newest=$(apt_in "$dir" download --print-uris pgbackrest/experimental >/dev/null 2>&1 && echo /experimental) || true
+        apt_in "$dir" install --download-only --no-install-recommends "pgbackrest$newest" || return
+        debian_unpack "$dir" lib zlib pgbackrest && install -D "$dir/usr/bin/pgbackrest" "$dir/bin/pgbackrest" || return
+        own_libraries "$dir" "$dir/bin/pgbackrest" && found=$("$dir/bin/pgbackrest" version) || return
+        dpkg --compare-versions "${found#* }" ge "$oldest" || die "$1 has $found, but the tests need $oldest or later"
+        touch "$dir/.complete"
+    fi
+    echo "$dir/bin"
+)
 
 # shellcheck disable=SC2034 # for the scripts that source this file
 nextest_release=0.9.155 deny_release=0.22.3

@@ -216,7 +216,7 @@ impl Swap<'_> {
         std::fs::copy(&self.primary.config, &config)?;
         let mut child = Command::new(&self.from.cluster.binaries().ctl)
             .env_clear()
-            .env("PATH", "/usr/bin:/bin")
+            .env("PATH", crate::process::search_path())
             .env("HOME", self.from.cluster.dir().join("ctl"))
             .arg("-c")
             .arg(config)

@@ -194,7 +194,7 @@ impl<'c> Host<'c> {
             self.dir.join("bin").display().to_string(),
             beside(&binaries.ctl),
             binaries.postgres.display().to_string(),
-            "/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin".to_owned(),
+            process::search_path(),
         ];
         let env = BTreeMap::from([
             ("PATH".to_owned(), path.join(":")),

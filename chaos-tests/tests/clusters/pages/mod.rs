@@ -111,7 +111,7 @@ async fn shell(work: &Path, script: &str) -> Result<String> {
     let (cwd, log) = (work.to_path_buf(), work.join("output"));
     let temporary = std::env::temp_dir().display().to_string();
     let task = tokio::task::spawn_blocking(move || {
-        let path = "/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin".to_owned();
+        let path = process::search_path();
         let launch = Launch {
             program: Path::new("/bin/bash"),
             args: vec![file.into()],

@@ -1,6 +1,7 @@
 //! The settings of `garden.backup`, the repositories that cannot be used, and which cluster writes.
 
 mod adoption;
+mod chosen;
 mod mistakes;
 mod moves;
 mod own_settings;
