@@ -41,6 +41,21 @@ fn has_all(archived: &ArchivedTimeline, (first, last): &Awaited) -> bool {
         && holes.all(|hole| hole.after >= *last || hole.before <= *first)
 }
 
+/// Why the WAL is missing, if the archiver has `left` files to finish. `is_ours`: the agent has supplied its command.
+fn not_archived(is_ours: bool, left: usize, patience: Duration) -> String {
+    let why = match (is_ours, left) {
+        (false, _) => String::from("check archive_command"),
+        (true, 0) => String::from(
+            "it was dropped above garden.backup.wal_limit, or a setting in PostgreSQL's own files has sent it elsewhere",
+        ),
+        (true, _) => format!(
+            "no file could be stored there for {}. PostgreSQL's log has the cause of each failed attempt",
+            proto::time::human(patience)
+        ),
+    };
+    format!("{}: {why}", failure::NOT_ARCHIVED)
+}
+
 /// How many files the archiver has yet to finish, up to this segment.
 async fn queued(data_dir: &Path, last: &str) -> Result<usize> {
     let (dir, last) = (
@@ -93,6 +108,7 @@ impl Repository {
     ) -> Result<()> {
         let mut options = self.settings.options.iter();
         let own = options.find(|(name, _)| name == "archive-timeout");
+        // The configuration has converted any unit.
         let own = own.and_then(|(_, seconds)| seconds.reveal().parse().ok());
         let patience = own.map_or(PATIENCE, Duration::from_secs);
         let began = Instant::now();
@@ -107,9 +123,10 @@ impl Repository {
         }
         // pgBackRest prints nothing when it has found them, so it may be copying already.
         let archive = self.timelines(cancel).await?;
+        let is_ours = self.settings.supplied.contains(&"archive_command");
         ensure!(
             archive.iter().any(|it| has_all(it, segments)),
-            failure::NOT_ARCHIVED
+            not_archived(is_ours, left, patience)
         );
         // Its pauses between two looks grow with the time that it has waited.
         let until = Instant::now() + began.elapsed();
@@ -126,6 +143,14 @@ mod tests {
     use super::*;
     use garden_backup::listing::Listing;
     use proto::time::WallTime;
+
+    #[test]
+    fn only_the_operators_own_archive_command_is_blamed() {
+        for (is_ours, left) in [(true, 0), (true, 3), (false, 0), (false, 3)] {
+            let told = not_archived(is_ours, left, PATIENCE);
+            assert_eq!(told.contains("archive_command"), !is_ours, "{told}");
+        }
+    }
 
     #[test]
     fn a_backup_needs_each_segment_of_its_range() {
