@@ -279,7 +279,7 @@ pub(crate) const BACKUP: &[Key] = &[
     key("s3", Section, "", "How to reach a repository in S3."),
     key("s3.endpoint", Parsed(Syntax::Line), "", "The server, as host or host:port. It must speak HTTPS. The default is Amazon's."),
     key("s3.region", Parsed(Syntax::Line), "us-east-1", "The region of the bucket."),
-    key("s3.uri_style", Word(&["host", "path"]), "", "Whether the bucket is part of the host name or of the path. The default is path if endpoint is set."),
+    key("s3.uri_style", Word(&["host", "path"]), "", "Whether the bucket is part of the host name or of the path. The default is path if endpoint is set, or if the bucket's name has a dot."),
     key("s3.ca_file", Parsed(Syntax::Line), "", "File with the CAs that sign the server's certificate."),
 ];
 

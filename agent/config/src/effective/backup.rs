@@ -1,6 +1,7 @@
 //! Reads `garden.backup`, key by key: a variable wins over the file, and the file over the dynamic configuration.
 
 use super::read::Section;
+use crate::backup::options::{self, Treatment};
 use crate::backup::{Backup, Location, S3, SecretSource, Syntax};
 use crate::env::GardenVariables;
 use crate::secret::Secret;
@@ -9,13 +10,6 @@ use crate::{dynamic, keys, known, yaml};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::str::FromStr;
-
-/// The options that `options` may not set, because the agent depends on its own values.
-#[rustfmt::skip]
-const RESERVED: &[&str] = &[
-    "stanza", "config", "repo1-path", "repo1-type", "repo1-s3-bucket", "repo1-cipher", "repo2", "repo3", "repo4", "pg1",
-    "lock-path", "log-level-console", "log-level-stderr", "archive-push-queue-max", "backup-standby", "recovery-option",
-];
 
 const DROPPED: &str = "the dynamic configuration has a passphrase, which is not used there, so backups would not be \
     encrypted. Remove it, and set garden.backup.passphrase in each member's own file";
@@ -59,9 +53,12 @@ pub(super) fn build(
             secret: given.secret(top, "s3.secret"),
         },
         passphrase: given.secret(top, "passphrase"),
-        options: given.options(),
         ..usual
     };
+    given.options(&mut backup);
+    for refused in backup.refused_options() {
+        top.notes.push(refused);
+    }
     let problem = given.problems.into_iter().next().or_else(|| left_out(top));
     let is_dropped = backup.passphrase.is_none()
         && dynamic::at(shared, &dynamic::PASSPHRASE).is_some_and(truthy);
@@ -90,12 +87,16 @@ fn incomplete(backup: &Backup) -> Option<String> {
             "garden.backup.stanza is not set, and scope cannot serve: expected {expected}"
         ));
     }
+    if !matches!(location, Location::S3 { .. }) {
+        return None;
+    }
     let mut options = backup.options.iter();
     let has_login = (backup.s3.key.is_some() && backup.s3.secret.is_some())
         || options.any(|(name, _)| name == "repo1-s3-key-type");
-    (matches!(location, Location::S3 { .. }) && !has_login).then(|| {
+    let login = (!has_login).then(|| {
         format!("{location} needs garden.backup.s3.key and garden.backup.s3.secret in each member's own file")
-    })
+    });
+    backup.without_tls().or(login)
 }
 
 impl Given {
@@ -205,37 +206,72 @@ impl Given {
         None
     }
 
-    fn options(&mut self) -> Vec<(String, Secret)> {
-        let mut options = Vec::new();
-        let section = self.values.get("options").and_then(Value::as_object);
-        for (name, value) in section.into_iter().flatten() {
-            let values = match value {
-                Value::Array(items) => items.as_slice(),
-                single => std::slice::from_ref(single),
-            };
-            for value in values.iter().filter(|value| !value.is_null()) {
+    /// Fills in the options, and what follows from those that are left out.
+    fn options(&mut self, backup: &mut Backup) {
+        let Some(section) = self.values.get("options").and_then(Value::as_object) else {
+            return;
+        };
+        for (name, value) in section {
+            for value in each_value(value) {
                 match option(name, value) {
-                    Ok(text) => options.push((name.clone(), Secret::new(text))),
-                    Err(why) => {
-                        let name = name.escape_debug();
-                        let problem = format!("garden.backup.options.{name}: {why}");
-                        self.problems.push(problem);
-                    }
+                    Ok(Use::Passed(text)) => backup.options.push((name.clone(), Secret::new(text))),
+                    Ok(Use::LeftOut(advice)) => backup.ignored_options.push((name.clone(), advice)),
+                    Err(problem) => self.problems.push(problem),
                 }
             }
         }
-        options
+        backup.ignored_options.dedup();
+        let mut ignored = backup.ignored_options.iter();
+        backup.has_retention_options = ignored
+            .any(|(name, _)| matches!(options::refusal(name), Some((Treatment::Retention, _))));
+        let text = |name: &str| each_value(section.get(name)?).next().map(python_text);
+        let (number, kind) = (
+            text("repo1-retention-full"),
+            text("repo1-retention-full-type"),
+        );
+        backup.former_keep = options::former_keep(number.as_deref(), kind.as_deref(), backup.keep);
     }
 }
 
+fn each_value(value: &Value) -> impl Iterator<Item = &Value> {
+    let values = match value {
+        Value::Array(items) => items.as_slice(),
+        single => std::slice::from_ref(single),
+    };
+    values.iter().filter(|value| !value.is_null())
+}
+
+/// What becomes of one value of an option.
+enum Use {
+    /// It goes into pgBackRest's file as this text.
+    Passed(String),
+    /// It does not, and this is the advice.
+    LeftOut(&'static str),
+}
+
+fn option(name: &str, value: &Value) -> Result<Use, String> {
+    let text = option_text(name, value)
+        .map_err(|why| format!("garden.backup.options.{}: {why}", name.escape_debug()))?;
+    Ok(match options::refusal(name) {
+        Some((Treatment::Mistake, advice)) => return Err(options::sentence(name, advice)),
+        Some((Treatment::Ignored | Treatment::Retention, advice)) => Use::LeftOut(advice),
+        // The agent chooses between these two by itself.
+        Some(_) if name == "repo-type" && matches!(&*text, "posix" | "cifs") => {
+            Use::LeftOut(options::OWN)
+        }
+        None if name == "archive-timeout" => match options::seconds(&text) {
+            Some(seconds) => Use::Passed(seconds.to_string()),
+            None => Use::LeftOut("write it as a time of at most a day, such as 90s or 5m"),
+        },
+        Some((Treatment::Kept, _)) | None => Use::Passed(text),
+    })
+}
+
 /// The value as pgBackRest's file has it.
-fn option(name: &str, value: &Value) -> Result<String, &'static str> {
+fn option_text(name: &str, value: &Value) -> Result<String, &'static str> {
     let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
     if !name.starts_with(|c: char| c.is_ascii_lowercase()) || !name.chars().all(is_plain) {
         return Err("expected the name of an option of pgBackRest, such as process-max");
-    }
-    if RESERVED.iter().any(|reserved| name.starts_with(reserved)) {
-        return Err("the agent controls this option");
     }
     let text = match value {
         Value::Bool(flag) => String::from(if *flag { "y" } else { "n" }),

@@ -93,10 +93,15 @@ pub fn findings(local: &LocalConfig, options: ValidateOptions) -> Findings {
         {
             checker.object(problem);
         }
+        for refused in backup.refused_options() {
+            checker.object(refused);
+        }
     }
     let mut found = checker.found;
     match effective {
-        Ok((config, notes)) => {
+        Ok((config, mut notes)) => {
+            let refused = config.backup.refused_options();
+            notes.retain(|note| !refused.contains(note));
             let is_new = !config.postgresql.data_dir.join("PG_VERSION").exists();
             found.remarks.extend(match is_new {
                 true => notes,

@@ -244,3 +244,23 @@ fn initial_settings_are_not_taken_for_those_of_an_existing_cluster() {
     std::fs::write(dir.path().join("PG_VERSION"), "15\n").expect("written");
     assert!(remark().contains("bootstrap.dcs"), "{}", remark());
 }
+
+#[test]
+fn an_option_that_changes_the_meaning_of_a_backup_setting_is_refused_but_prevents_no_start() {
+    for (option, advice) in [
+        ("repo1-retention-full: 4", "set garden.backup.keep instead"),
+        ("exclude: [a, b]", "the whole cluster"),
+        ("repo-cipher-pass: hush", "set garden.backup.passphrase"),
+        ("archive-timeout: soon", "such as 90s"),
+    ] {
+        let more = format!("garden: {{backup: {{repository: /a, options: {{{option}}}}}}}");
+        let refused = lines(&more);
+        assert!(
+            matches!(&*refused, [one] if one.contains(advice)),
+            "{refused:?}"
+        );
+        assert!(problems(&more, true).is_empty(), "{option}");
+        let remarks = found(&more, true).remarks.into_iter();
+        assert_eq!(remarks.filter(|it| it.contains(advice)).count(), 1);
+    }
+}

@@ -9,7 +9,7 @@ use crate::args::Init;
 use crate::error::{CtlResult, says};
 use crate::{prose, proxy, say};
 use garden_config::Location;
-use garden_config::backup::Syntax;
+use garden_config::backup::{S3, Syntax};
 use proto::dcs::hosts::Host;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
@@ -296,6 +296,7 @@ fn s3(args: &Init, bundled: &mut BTreeMap<String, String>) -> CtlResult<Option<(
             .is_some_and(|text| Syntax::Line.accepts(text))
     };
     let has_keys = args.s3_key_file.is_some() && args.s3_secret_file.is_some();
+    let insecure = args.s3_endpoint.as_deref().and_then(S3::refusal);
     let problem = match args.backup.parse::<Location>() {
         Err(why) if args.backup != "none" => format!("--backup: {why}, or none"),
         Ok(Location::S3 { .. }) if !has_keys => {
@@ -307,7 +308,16 @@ fn s3(args: &Init, bundled: &mut BTreeMap<String, String>) -> CtlResult<Option<(
                 Syntax::Line.expected()
             )
         }
-        Ok(Location::S3 { .. }) => return Ok(Some((shared.into(), own.into()))),
+        Ok(Location::S3 { .. }) if let Some(why) = insecure => format!("--s3-endpoint: {why}"),
+        Ok(Location::S3 { bucket, .. }) => {
+            if bucket.contains('.') {
+                crate::output::console::note(&format!(
+                    "the name of the bucket {bucket} has a dot, which pgBackRest refuses before version 2.58. Debian 12 \
+                     and 13 have older versions: install a newer one on each host, or use a bucket without a dot"
+                ));
+            }
+            return Ok(Some((shared.into(), own.into())));
+        }
         _ if shared.is_empty() && own.is_empty() => return Ok(None),
         _ => "the options --s3-… need --backup s3://bucket/path".into(),
     };
@@ -333,6 +343,19 @@ mod tests {
     }
 
     const HOSTS: &str = "a=10.0.0.1,b=10.0.0.2,c=10.0.0.3,d=10.0.0.4";
+
+    #[test]
+    fn a_server_without_tls_is_refused() {
+        let temp = tempfile::tempdir().expect("a directory");
+        let (dir, key) = (temp.path().join("garden"), temp.path().join("key"));
+        std::fs::write(&key, "key").expect("written");
+        let line = format!(
+            "{HOSTS} --backup s3://b --s3-endpoint http://s3.example.org --s3-key-file {0} --s3-secret-file {0}",
+            key.display()
+        );
+        let error = run(&dir, &line).expect_err("refused").to_string();
+        assert!(error.contains("HTTPS") && !dir.exists(), "{error}");
+    }
 
     #[test]
     fn bundles_are_private_lack_the_authority_and_survive_a_repetition() {

@@ -1,7 +1,7 @@
 //! pgBackRest's file. With `--config`, pgBackRest reads neither `/etc/pgbackrest` nor its `conf.d`.
 
 use super::{Repository, notes};
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Result, anyhow, bail, ensure};
 use garden_config::backup::{SecretSource, Syntax};
 use garden_config::secret::Secret;
 use garden_config::{Keep, Location};
@@ -23,6 +23,14 @@ const USUAL: [(&str, &str); 8] = [
 ];
 
 type Options = Vec<(&'static str, String)>;
+
+/// Whether this is root, who may only run `recover --dry-run`, with a pgBackRest that refuses root by default. The versions
+/// before 2.59 do not know the option, and would mix a warning into their answers.
+fn needs_allow_root() -> bool {
+    let mut help = std::process::Command::new("pgbackrest");
+    help.args(["--no-config", "help", "info", "allow-root"]);
+    nix::unistd::geteuid().is_root() && help.output().is_ok_and(|it| it.status.success())
+}
 
 impl Repository {
     /// Writes the file if it has changed, and returns its secrets. Does blocking I/O.
@@ -47,6 +55,9 @@ impl Repository {
             ("repo1-retention-full-type", kind.to_owned()),
             ("repo1-retention-full", count.to_string()),
         ]);
+        if needs_allow_root() {
+            options.push(("allow-root", "y".into()));
+        }
         let mut sources = vec![("repo1-cipher-pass", &settings.passphrase)];
         if settings.passphrase.is_some() {
             options.push(("repo1-cipher-type", "aes-256-cbc".into()));
@@ -54,6 +65,10 @@ impl Repository {
         match &self.location {
             Location::Directory(path) => options.push(("repo1-path", path.display().to_string())),
             Location::S3 { bucket, path } => {
+                // `recover --from` can name a bucket that the configuration does not.
+                if let Some(why) = settings.without_tls() {
+                    bail!("{why}");
+                }
                 options.extend(self.s3(bucket, path));
                 sources.push(("repo1-s3-key", &settings.s3.key));
                 sources.push(("repo1-s3-key-secret", &settings.s3.secret));
@@ -97,6 +112,8 @@ impl Repository {
                     .to_owned(),
                 "path",
             ),
+            // A wildcard certificate covers no dot in the bucket's part of a host name.
+            None if bucket.contains('.') => (format!("s3.{region}.amazonaws.com"), "path"),
             None => (format!("s3.{region}.amazonaws.com"), "host"),
         };
         let mut options = vec![
@@ -147,6 +164,27 @@ mod tests {
         );
         assert_eq!(lines, ["compress-type=lz4"]);
         assert!(text.contains("\nrepo1-path=/a b\n"), "{text}");
+    }
+
+    #[test]
+    fn a_bucket_with_a_dot_is_not_made_part_of_the_host_name() {
+        let repository = Backup {
+            repository: "/a".parse().ok(),
+            ..Backup::default()
+        };
+        let repository = Repository::at(&repository, "main", Path::new("/work")).expect("valid");
+        for (bucket, style) in [("a.b", "path"), ("a.example.org", "path"), ("a-b", "host")] {
+            let expected = ("repo1-s3-uri-style", style.to_owned());
+            assert!(repository.s3(bucket, "/").contains(&expected), "{bucket}");
+        }
+    }
+
+    #[test]
+    fn no_file_is_written_for_a_server_without_tls() {
+        let mut backup = Backup::default();
+        backup.s3.endpoint = Some("http://s3.example.org".into());
+        let error = text(backup).expect_err("refused").to_string();
+        assert!(error.contains("HTTPS"), "{error}");
     }
 
     #[test]

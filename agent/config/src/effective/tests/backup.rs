@@ -101,3 +101,129 @@ fn a_local_mistake_is_named_without_its_value() {
         );
     }
 }
+
+fn with_options(settings: &str, options: &str) -> Backup {
+    let file = format!("garden: {{backup: {{repository: /a, {settings} options: {{{options}}}}}}}");
+    let found = backup(&file, &[], json!({}));
+    assert_eq!(found.problem, None, "{options}");
+    found
+}
+
+#[test]
+fn an_option_that_an_earlier_release_has_accepted_is_left_out_and_stops_no_backups() {
+    let retention = "repo1-retention-full repo1-retention-archive repo1-retention-archive-type repo1-retention-diff \
+        repo1-retention-history retention-full retention-archive repo-retention-full expire-auto no-expire-auto";
+    let others = "archive-check checksum-page checksum-page-error dry-run online type set target target-timeline \
+        exclude db-include db-path db2-host pg2-path repo5-path repo-path archive-queue-max link-all tablespace-map";
+    for (names, is_retention) in [(retention, true), (others, false)] {
+        for name in names.split_whitespace() {
+            let found = with_options("", &format!("{name}: [4, 5], process-max: 3"));
+            assert_eq!(found.options, [("process-max".into(), Secret::new("3"))]);
+            let [(ignored, advice)] = &*found.ignored_options else {
+                panic!("{name}: {:?}", found.ignored_options);
+            };
+            assert_eq!(
+                (&**ignored, found.has_retention_options),
+                (name, is_retention)
+            );
+            assert_eq!(
+                advice.contains("garden.backup.keep"),
+                is_retention,
+                "{name}"
+            );
+        }
+    }
+}
+
+#[test]
+fn options_that_tune_pgbackrest_or_open_an_existing_repository_stay_in_force() {
+    let names = "db-timeout pg-version-force compress-type compress-level repo1-block repo1-s3-key-type \
+        repo1-storage-host archive-async archive-mode-check repo-cipher-type repo-cipher-pass repo-type";
+    for name in names.split_whitespace() {
+        let found = with_options("", &format!("{name}: x"));
+        assert_eq!(found.options, [(name.into(), Secret::new("x"))]);
+        assert!(found.ignored_options.is_empty(), "{name}");
+    }
+}
+
+#[test]
+fn the_former_retention_combines_the_options_with_keep() {
+    let (number, kind) = ("repo1-retention-full", "repo1-retention-full-type");
+    for (keep, options, expected) in [
+        ("", format!("{number}: 4"), Some(Keep::Days(4))),
+        ("keep: 2,", format!("{number}: '9'"), Some(Keep::Full(9))),
+        ("keep: 2w,", format!("{kind}: count"), Some(Keep::Full(14))),
+        ("keep: 3,", format!("{kind}: time"), Some(Keep::Days(3))),
+        (
+            "",
+            format!("{number}: 4, {kind}: count"),
+            Some(Keep::Full(4)),
+        ),
+        ("", format!("{number}: many"), None),
+        ("keep: 3,", "repo1-retention-diff: 7".into(), None),
+    ] {
+        assert_eq!(
+            with_options(keep, &options).former_keep,
+            expected,
+            "{keep} {options}"
+        );
+    }
+}
+
+#[test]
+fn archive_timeout_is_read_with_its_unit() {
+    for (text, seconds) in [
+        ("5m", "300"),
+        ("2H", "7200"),
+        ("1500ms", "2"),
+        ("0.5", "1"),
+        ("90", "90"),
+    ] {
+        let found = with_options("", &format!("archive-timeout: {text}"));
+        assert_eq!(
+            found.options,
+            [("archive-timeout".into(), Secret::new(seconds))]
+        );
+    }
+    for text in ["soon", "0", "1w", "-5"] {
+        let found = with_options("", &format!("archive-timeout: {text}"));
+        assert!(
+            found.options.is_empty() && found.ignored_options.len() == 1,
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn a_server_without_tls_is_neither_used_nor_replaced_by_amazon() {
+    let file = |options: &str| {
+        format!(
+            "garden: {{backup: {{repository: 's3://b', s3: {{key: k, secret: s}}, options: {{{options}}}}}}}"
+        )
+    };
+    for (endpoint, options, is_refused) in [
+        ("http://s3.example.org", "", true),
+        ("HTTP://s3.example.org:9000", "", true),
+        (
+            "s3.example.org",
+            "repo1-s3-endpoint: 'http://s3.example.org'",
+            true,
+        ),
+        (
+            "s3.example.org",
+            "repo1-storage-host: 'http://s3.example.org'",
+            true,
+        ),
+        ("https://s3.example.org", "", false),
+    ] {
+        let stored = map(json!({"garden": {"backup": {"s3": {"endpoint": endpoint}}}}));
+        let in_force = Value::Object(crate::accepted::accepted(&stored, &Default::default()).0);
+        let found = backup(&file(options), &[], in_force["garden"]["backup"].clone());
+        let names_tls = found.problem.map(|it| it.contains("HTTPS"));
+        assert_eq!(
+            names_tls,
+            is_refused.then_some(true),
+            "{endpoint} {options}"
+        );
+    }
+}
