@@ -1,18 +1,14 @@
 //! `garden-agent archive-push`: the `archive_command` that lets only the writing cluster reach pgBackRest.
 //!
-//! It reads the repository's record before each file, or shortly before. So a former writer stops by the end of a
-//! take-over, and a directory that is not mounted gets nothing.
-//! A file is discarded only if the agent has confirmed that another cluster writes, if
-//! the server is a standby cluster's or a copy in another directory, or above `wal_limit`. In any doubt it fails, and PostgreSQL keeps the file.
-//!
-//! The worst case: a file that is in transit during a take-over still arrives, on the former writer's timeline.
+//! [`garden_backup::ownership::gate`] decides. Nothing here needs a running PostgreSQL or agent.
 
 use super::copy::path_option;
 use super::permit::Permit;
 use super::run::{self, Call};
 use super::{home, notes, read};
 use anyhow::{Context, Result, bail};
-use garden_backup::ownership::{Dropped, Standing};
+use garden_backup::ownership::Dropped;
+use garden_backup::ownership::gate::{Local, Offer, Read, Step, Verdict, next};
 use proto::time::WallTime;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -60,67 +56,60 @@ fn push(args: &Args) -> Result<()> {
     }
     let identity = |dir: &Path| fs::metadata(dir).map(|meta| (meta.dev(), meta.ino()));
     let member = identity(&data_dir).with_context(|| format!("{}", data_dir.display()))?;
-    if identity(Path::new("."))? != member {
-        eprintln!(
-            "garden-agent: this server is a copy of {}, and archives nothing",
-            data_dir.display()
-        );
-        return Ok(());
-    }
-    if let Some(limit) = args.limit
-        && drops(beside, &args.file, limit)?
-    {
-        return Ok(());
-    }
+    let name = args.file.file_name().unwrap_or_default().to_string_lossy();
+    let mut offer = Offer {
+        scope: args.scope.clone(),
+        name: name.into_owned(),
+        limit: args.limit,
+        is_from_copy: identity(Path::new("."))? != member,
+        ..Offer::default()
+    };
     let permit = Permit::new(beside, &data_dir, &args.stanza, crate::clock::now());
-    let note = notes::note(beside)?.filter(|note| note.scope == args.scope);
-    let note = note
-        .context("the agent has not confirmed the repository yet: see `gardenctl backup list`")?;
-    // With `archive_mode = always`, a standby cluster offers the other site's WAL. A former writer may have its own left.
-    let is_relayed = note.is_standby_cluster && Path::new("standby.signal").try_exists()?;
-    if is_relayed && note.claim.repository.is_none() {
-        return Ok(());
-    }
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let (runtime, cancel) = (runtime.enable_all().build()?, CancellationToken::new());
-    let call = Call::new(run::program(beside, &args.stanza), &[]);
     // A call that hangs must end, or PostgreSQL would never ask again, and `wal_limit` would not hold.
-    let store = || {
-        let mut call = call.with(&["archive-push"]);
-        call.tool = call
-            .tool
-            .arg(path_option("pg1-path", &data_dir))
-            .arg(&args.file);
-        runtime.block_on(call.text(&cancel)).map(drop)
-    };
-    if permit.is_granted() {
-        return store();
-    }
-    let record = runtime.block_on(read::record(&call, &args.stanza, &cancel))?;
-    let record = record.map(|(record, _)| record);
-    let owner = record.as_ref().map_or("", |record| &record.token);
-    match note.claim.standing(&args.scope, record.as_ref(), false) {
-        Standing::Owner if note.claim.repository.is_some() => {
-            permit.grant();
-            store()
+    let call = Call::new(run::program(beside, &args.stanza), &[]);
+    let verdict = loop {
+        match next(&offer) {
+            Step::Read(Read::Waiting) => offer.waiting_bytes = Some(waiting_bytes(&args.file)?),
+            Step::Read(Read::Local) => {
+                offer.local = Some(Local {
+                    note: notes::note(beside)?,
+                    is_standby: Path::new("standby.signal").try_exists()?,
+                    has_permit: permit.is_granted(),
+                });
+            }
+            Step::Read(Read::Record) => {
+                let found = runtime.block_on(read::record(&call, &args.stanza, &cancel))?;
+                offer.record = Some(found.map(|(record, _)| record));
+            }
+            Step::Read(Read::Reader) => offer.reader = Some(notes::reader(beside)?),
+            Step::Done(verdict) => break verdict,
         }
-        Standing::Reader if is_relayed => Ok(()),
-        _ if notes::reader(beside)?.as_deref() == Some(owner) => Ok(()),
-        Standing::Elsewhere => bail!(
-            "the repository is not the one that the cluster writes to. Is it mounted, and shared?"
+    };
+    match verdict {
+        Verdict::Store { grants_permit } => {
+            if grants_permit {
+                permit.grant();
+            }
+            let mut call = call.with(&["archive-push"]);
+            call.tool = call.tool.arg(path_option("pg1-path", &data_dir));
+            call.tool = call.tool.arg(&args.file);
+            runtime.block_on(call.text(&cancel))?;
+        }
+        Verdict::Discard if offer.is_from_copy => eprintln!(
+            "garden-agent: this server is a copy of {}, and archives nothing",
+            data_dir.display()
         ),
-        _ => bail!(
-            "this cluster is not confirmed as the repository's writer: see `gardenctl backup list`"
-        ),
+        Verdict::Discard => {}
+        Verdict::Drop => note_drop(beside, offer.name)?,
+        Verdict::Keep(doubt) => bail!("{doubt}"),
     }
+    Ok(())
 }
 
-/// Drops a segment if the archiver's queue is above the limit. History files are small, and later backups need them.
-fn drops(home: &Path, file: &Path, limit: u64) -> Result<bool> {
-    let segment = file.file_name().unwrap_or_default().to_string_lossy();
-    if segment.len() != 24 {
-        return Ok(false);
-    }
+/// The size of the archiver's queue. All segments are as large as `segment`.
+fn waiting_bytes(segment: &Path) -> Result<u64> {
     let is_waiting = |entry: &fs::DirEntry| {
         let name = entry.file_name();
         name.len() == 30 && name.as_encoded_bytes().ends_with(b".ready")
@@ -128,11 +117,12 @@ fn drops(home: &Path, file: &Path, limit: u64) -> Result<bool> {
     let waiting = fs::read_dir("pg_wal/archive_status")?
         .flatten()
         .filter(is_waiting);
-    if (waiting.count() as u64).saturating_mul(fs::metadata(file)?.len()) <= limit {
-        return Ok(false);
-    }
+    Ok((waiting.count() as u64).saturating_mul(fs::metadata(segment)?.len()))
+}
+
+fn note_drop(home: &Path, segment: String) -> Result<()> {
     let dropped = Dropped {
-        segment: segment.into_owned(),
+        segment,
         at: WallTime(jiff::Timestamp::now().as_millisecond()),
     };
     // The note comes first, so that no gap goes unreported.
@@ -145,5 +135,5 @@ fn drops(home: &Path, file: &Path, limit: u64) -> Result<bool> {
         "garden-agent: dropped {}, because more WAL than garden.backup.wal_limit waits for the archive",
         dropped.segment
     );
-    Ok(true)
+    Ok(())
 }

@@ -3,13 +3,10 @@
 
 use crate::postgres::pgdata::{remove_durably, write_durably};
 use anyhow::{Context, Result, anyhow};
-use garden_backup::ownership::{Claim, Dropped};
+use garden_backup::ownership::{Dropped, Note};
 use garden_client::disk::read_small;
 use garden_config::layout::{BACKUP_TOKEN_FILE, not_writable};
-use proto::ids::SystemId;
-use proto::wal::Timeline;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
@@ -20,22 +17,6 @@ pub(super) const READER: &str = garden_config::layout::BACKUP_READER_FILE;
 
 /// Contains the last [`Dropped`] segment.
 pub(super) const DROPPED: &str = "wal_dropped.json";
-
-/// The member's copy of `/backup_token`, which outlives etcd's keys.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Note {
-    pub claim: Claim,
-    /// The token is valid only for this cluster name and these data.
-    pub scope: String,
-    pub system: Option<SystemId>,
-    /// This member's settings at the time when it learnt of the claim's repository.
-    pub place: String,
-    /// The last timeline on which this member was a standby of its own cluster's primary.
-    pub followed: Option<Timeline>,
-    /// The cluster replicates another one.
-    #[serde(default)]
-    pub is_standby_cluster: bool,
-}
 
 fn read(home: &Path, name: &str) -> Result<Option<Vec<u8>>> {
     let path = home.join(name);

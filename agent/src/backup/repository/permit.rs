@@ -5,14 +5,11 @@
 //! All functions do blocking I/O.
 
 use super::conf;
+use garden_backup::ownership::gate::PERMIT;
 use garden_config::layout::BACKUP_TOKEN_FILE;
 use proto::time::MonoTime;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
-
-/// How long a look counts, from its beginning.
-pub(super) const LIFETIME: Duration = Duration::from_secs(5);
 
 /// The permit for a look that begins now.
 pub(super) struct Permit {
@@ -41,7 +38,7 @@ impl Permit {
     pub fn is_granted(&self) -> bool {
         let text = fs::read(&self.file).unwrap_or_default();
         serde_json::from_slice::<(MonoTime, String)>(&text).is_ok_and(|(at, subject)| {
-            subject == self.subject && at <= self.now && self.now.since(at) < LIFETIME
+            subject == self.subject && at <= self.now && self.now.since(at) < PERMIT
         })
     }
 
@@ -59,12 +56,12 @@ mod tests {
     #[test]
     fn a_permit_ends_with_its_time_or_with_other_settings() {
         let temp = tempfile::tempdir().expect("a directory");
-        let (dir, start) = (temp.path(), MonoTime(0) + LIFETIME);
+        let (dir, start) = (temp.path(), MonoTime(0) + PERMIT);
         let permit = |stanza, now| Permit::new(dir, dir, stanza, now);
         assert!(!permit("a", start).is_granted());
         permit("a", start).grant();
-        assert!(permit("a", start + LIFETIME / 2).is_granted());
-        for (stanza, now) in [("a", start + LIFETIME), ("a", MonoTime(0)), ("b", start)] {
+        assert!(permit("a", start + PERMIT / 2).is_granted());
+        for (stanza, now) in [("a", start + PERMIT), ("a", MonoTime(0)), ("b", start)] {
             assert!(!permit(stanza, now).is_granted(), "{stanza} {now:?}");
         }
         fs::write(dir.join(conf::FILE), "").expect("written");

@@ -3,8 +3,17 @@
 //! The repository has an [`OwnerRecord`] with a random token, and the cluster keeps that token in its [`Claim`]. A
 //! backup does not contain the token, so a copy cannot pass for the original.
 //!
+//! [`next`] chooses each step of a member's round, and [`gate::next`] decides what becomes of a WAL file.
+//!
 //! The worst case: a snapshot of a member's whole machine has the token. If it is started with the same `scope` and
 //! another etcd, it looks like the cluster after the loss of etcd's keys, and writes.
+
+mod facts;
+pub mod gate;
+mod round;
+
+pub use facts::{Change, Disk, Facts, Keys, Read, Refusal, Settings, Step, Task};
+pub use round::next;
 
 use super::catalog::Catalog;
 use super::listing::ArchivedTimeline;
@@ -58,6 +67,24 @@ pub struct Claim {
     pub reads: Option<String>,
     /// The token of the site from which `gardenctl switchover-site` has moved the primary to this cluster.
     pub inherits: Option<String>,
+}
+
+/// The member's copy of `/backup_token`, which outlives etcd's keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Note {
+    /// The value of that key.
+    pub claim: Claim,
+    /// The token is valid only for this cluster name.
+    pub scope: String,
+    /// The token is valid only for these data.
+    pub system: Option<SystemId>,
+    /// This member's settings at the time when it learnt of the claim's repository.
+    pub place: String,
+    /// The last timeline on which this member was a standby of its own cluster's primary.
+    pub followed: Option<Timeline>,
+    /// The cluster replicates another one.
+    #[serde(default)]
+    pub is_standby_cluster: bool,
 }
 
 /// The last segment that `wal_limit` has kept from the archive.
