@@ -7,6 +7,7 @@ use proto::ids::SystemId;
 use proto::time::WallTime;
 use proto::wal::{Lsn, Timeline};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::fmt;
 
 /// What a backup contains.
@@ -59,6 +60,52 @@ pub struct Backup {
     pub version: u32,
     /// pgBackRest has found pages with wrong checksums.
     pub has_damaged_pages: bool,
+    /// The labels of the earlier backups from which it takes files.
+    #[serde(default)]
+    pub needs: Vec<String>,
+    /// Why it cannot be restored; see [`crate::survey`].
+    #[serde(default)]
+    pub flaw: Option<Flaw>,
+    /// A wrong clock has dated it, so no time can choose it; see [`crate::clock`].
+    #[serde(default)]
+    pub is_misdated: bool,
+}
+
+impl Backup {
+    /// Whether nothing is known against it.
+    pub fn is_sound(&self) -> bool {
+        self.flaw.is_none() && !self.has_damaged_pages
+    }
+
+    /// The label of the full backup with which it expires.
+    pub fn full_label(&self) -> &str {
+        self.label.split('_').next().unwrap_or_default()
+    }
+}
+
+/// Why a listed backup cannot be restored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Flaw {
+    /// Its manifest is missing, or its files have fewer bytes than it has stored.
+    Incomplete,
+    /// pgBackRest cannot read its manifest.
+    Unreadable,
+    /// A verification has found a file that differs from its checksum.
+    Corrupt,
+    /// It takes files from an incomplete backup.
+    Orphaned,
+}
+
+impl fmt::Display for Flaw {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Incomplete => "some of its files are missing",
+            Self::Unreadable => "pgBackRest cannot read its manifest",
+            Self::Corrupt => "some of its files are damaged",
+            Self::Orphaned => "it builds on a backup that is incomplete",
+        })
+    }
 }
 
 /// One entry of a stanza's history. Each major upgrade, and each way back, adds one.
@@ -81,6 +128,9 @@ pub struct Database {
 pub struct Catalog {
     /// The backups of all databases, oldest first.
     pub backups: Vec<Backup>,
+    /// The labels of the backups that have no position in the WAL, and so are never chosen.
+    #[serde(default)]
+    pub unplaced: Vec<String>,
     /// Oldest first; empty if the stanza does not exist.
     pub databases: Vec<Database>,
 }
@@ -91,24 +141,39 @@ impl Catalog {
     /// # Errors
     /// pgBackRest's own message if it could not read the repository, which its exit status does not show.
     pub fn parse(json: &str) -> Result<Self, String> {
-        // A message may quote what a wrong passphrase has decrypted, without escaping it.
-        let [stanza]: [Stanza; 1] = serde_json::from_str(&json.replace(char::is_control, " "))
-            .map_err(|error| format!("the output of pgbackrest info is not understood: {error}"))?;
-        for status in stanza.repo.iter().map(|repo| &repo.status) {
-            if !READABLE.contains(&status.code) {
-                return Err(status.message.clone());
-            }
-        }
+        let stanza = Stanza::parse(json)?;
         let mut entries: Vec<&Db> = stanza.db.iter().filter(|db| db.key.repo == 1).collect();
         entries.sort_by_key(|db| db.key.id);
-        let backups = stanza.backup.iter().filter_map(|backup| {
-            let db = entries.iter().find(|db| db.key == backup.database)?;
-            backup.described(db)
-        });
-        Ok(Self {
-            backups: backups.collect(),
+        let mut catalog = Self {
             databases: entries.iter().map(|db| db.described(&stanza)).collect(),
-        })
+            ..Self::default()
+        };
+        for listed in &stanza.backup {
+            let db = entries.iter().find(|db| db.key == listed.database);
+            match db.and_then(|db| listed.described(db)) {
+                Some(backup) => catalog.backups.push(backup),
+                None => catalog.unplaced.push(listed.label.clone()),
+            }
+        }
+        // pgBackRest refuses a label below an earlier one, so labels give the true order even after a wrong clock.
+        catalog.backups.sort_by(|a, b| a.label.cmp(&b.label));
+        Ok(catalog)
+    }
+
+    /// The OIDs of a backup's tablespaces, from the output of `pgbackrest info --set=LABEL --output=json`.
+    ///
+    /// # Errors
+    /// pgBackRest's own message if it could not read the backup's manifest.
+    pub fn tablespaces(json: &str) -> Result<BTreeSet<u32>, String> {
+        let backup = Stanza::parse(json)?.backup.pop();
+        let all = backup.ok_or("the backup is not listed")?.tablespace;
+        Ok(all.iter().flatten().map(|space| space.oid).collect())
+    }
+
+    /// The labels of all backups.
+    pub fn labels(&self) -> impl Iterator<Item = &String> {
+        let placed = self.backups.iter().map(|backup| &backup.label);
+        placed.chain(&self.unplaced)
     }
 
     /// The database for which the stanza accepts WAL and backups.
@@ -199,6 +264,13 @@ struct Listed {
     timestamp: Span<i64>,
     info: Sizes,
     error: Option<bool>,
+    reference: Option<Vec<String>>,
+    tablespace: Option<Vec<Tablespace>>,
+}
+
+#[derive(Deserialize)]
+struct Tablespace {
+    oid: u32,
 }
 
 #[derive(Deserialize)]
@@ -210,6 +282,20 @@ struct Sizes {
 #[derive(Deserialize)]
 struct Stored {
     delta: u64,
+}
+
+impl Stanza {
+    fn parse(json: &str) -> Result<Self, String> {
+        // A message may quote what a wrong passphrase has decrypted, without escaping it.
+        let [stanza]: [Self; 1] = serde_json::from_str(&json.replace(char::is_control, " "))
+            .map_err(|error| format!("the output of pgbackrest info is not understood: {error}"))?;
+        for status in stanza.repo.iter().map(|repo| &repo.status) {
+            if !READABLE.contains(&status.code) {
+                return Err(status.message.clone());
+            }
+        }
+        Ok(stanza)
+    }
 }
 
 impl Db {
@@ -253,6 +339,9 @@ impl Listed {
             system: db.system,
             version: db.major(),
             has_damaged_pages: self.error == Some(true),
+            needs: self.reference.clone().unwrap_or_default(),
+            flaw: None,
+            is_misdated: false,
         })
     }
 }

@@ -229,6 +229,9 @@ mod tests {
             system: SystemId(7),
             version: 15,
             has_damaged_pages: false,
+            needs: Vec::new(),
+            flaw: None,
+            is_misdated: false,
         }
     }
 

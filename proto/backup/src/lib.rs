@@ -3,16 +3,22 @@
 
 pub mod catalog;
 pub mod choice;
+pub mod clock;
 pub mod copy;
 pub mod coverage;
 pub mod due;
 pub mod listing;
+pub mod logbook;
 pub mod ownership;
 pub mod record;
+pub mod retention;
 pub mod schedule;
+pub mod shelf;
 pub mod state;
+pub mod survey;
 pub mod waiting;
 
-pub use catalog::{Backup, Catalog, Kind};
+pub use catalog::{Backup, Catalog, Flaw, Kind};
 pub use schedule::{BadSchedule, Schedule};
 pub use state::{Access, Attempt, Gap, Restorable, Running, State, Trial, Work};
+pub use survey::Survey;

@@ -6,7 +6,8 @@
 pub(crate) mod options;
 mod syntax;
 
-pub use syntax::{Keep, Location, Syntax};
+pub use garden_backup::retention::Keep;
+pub use syntax::{Location, Syntax};
 
 use crate::secret::Secret;
 use garden_backup::Schedule;

@@ -2,6 +2,7 @@
 
 use crate::value::{self, parse_int, python_text};
 use garden_backup::Schedule;
+use garden_backup::retention::Keep;
 use serde_json::Value;
 use std::fmt;
 use std::path::PathBuf;
@@ -115,35 +116,6 @@ impl fmt::Display for Location {
         match self {
             Self::Directory(path) => write!(f, "{}", path.display()),
             Self::S3 { bucket, path } => write!(f, "s3://{bucket}{}", path.trim_end_matches('/')),
-        }
-    }
-}
-
-/// How long backups are kept.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Keep {
-    /// Everything that a restore to this many days ago needs.
-    Days(u32),
-    /// This many full backups, and what depends on them.
-    Full(u32),
-}
-
-impl Keep {
-    /// The default.
-    pub const USUAL_DAYS: u32 = 14;
-}
-
-impl FromStr for Keep {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let digits = text.trim_end_matches(['d', 'w']);
-        let number = digits.parse().ok().filter(|n| (1..=100_000).contains(n));
-        match (number, text.get(digits.len()..)) {
-            (Some(count), Some("")) => Ok(Self::Full(count)),
-            (Some(days), Some("d")) => Ok(Self::Days(days)),
-            (Some(weeks), Some("w")) => Ok(Self::Days(weeks * 7)),
-            _ => Err(format!("expected {}", Syntax::Keep.expected())),
         }
     }
 }

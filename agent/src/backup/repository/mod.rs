@@ -21,6 +21,7 @@ mod read;
 mod restore;
 mod run;
 mod settings;
+mod survey;
 
 pub use copy::Progress;
 pub use settings::{is_gate, supply};

@@ -2,13 +2,14 @@
 
 use super::run::Call;
 use super::{Repository, blocking, failure, notes};
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result, anyhow, ensure};
 use garden_backup::catalog::{ArchivedTimeline, Catalog, Dropped, OwnerRecord};
 use garden_backup::listing::Listing;
 use proto::ids::SystemId;
 use proto::time::WallTime;
 use proto::wal::TimelineHistory;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use tokio_util::sync::CancellationToken;
 
@@ -22,6 +23,17 @@ pub(super) async fn record(
     stanza: &str,
     cancel: &CancellationToken,
 ) -> Result<Option<(OwnerRecord, String)>> {
+    let remedy = "remove it, and run `gardenctl backup take-over`";
+    own_file(base, stanza, (RECORD, remedy), cancel).await
+}
+
+/// One of the agent's own files, and its directory. The remedy is for a file that is damaged.
+pub(super) async fn own_file<T: DeserializeOwned>(
+    base: &Call,
+    stanza: &str,
+    (name, remedy): (&str, &str),
+    cancel: &CancellationToken,
+) -> Result<Option<(T, String)>> {
     let archive = format!("archive/{stanza}");
     let names = base
         .with(&["repo-ls", &archive])
@@ -35,13 +47,12 @@ pub(super) async fn record(
         ))
     };
     let directories = BTreeMap::from_iter(names.lines().filter_map(numbered));
-    // An upgrade adds a directory, which has no record at first.
+    // An upgrade adds a directory, which lacks the file at first.
     for directory in directories.into_values().rev() {
-        let path = format!("{archive}/{directory}/{RECORD}");
+        let path = format!("{archive}/{directory}/{name}");
         let call = base.with(&["repo-get", "--ignore-missing", &path]);
         if let Some(text) = call.text(cancel).await? {
-            let damaged =
-                || format!("{path} is damaged: remove it, and run `gardenctl backup take-over`");
+            let damaged = || format!("{path} is damaged: {remedy}");
             return Ok(Some((
                 serde_json::from_str(&text).with_context(damaged)?,
                 directory,
@@ -51,22 +62,24 @@ pub(super) async fn record(
     Ok(None)
 }
 
-#[derive(Deserialize)]
-struct File {
+/// An entry in the output of `repo-ls`. A directory has neither value.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct File {
+    /// Seconds since 1970.
     time: i64,
+    pub size: u64,
 }
 
-/// One file in the output of `repo-ls`: `,"PATH":{"type":"file","size":1,"time":2}`.
-fn listed(piece: &str) -> Option<(String, WallTime)> {
+/// Reads `,"PATH":{"type":"file","size":1,"time":2}`.
+fn listed(piece: &str) -> Option<(String, File)> {
     let object = format!("{{{}}}", piece.get(1..)?);
-    let (path, file) = serde_json::from_str::<BTreeMap<String, File>>(&object)
-        .ok()?
-        .pop_first()?;
-    Some((path, WallTime(file.time.saturating_mul(1000))))
+    let mut entry: BTreeMap<String, File> = serde_json::from_str(&object).ok()?;
+    entry.pop_first()
 }
 
 impl Repository {
-    fn unreadable(&self, error: anyhow::Error) -> anyhow::Error {
+    pub(super) fn unreadable(&self, error: anyhow::Error) -> anyhow::Error {
         anyhow!("cannot read the repository {}: {error:#}", self.location)
     }
 
@@ -106,20 +119,6 @@ impl Repository {
                 .map_err(|said| anyhow!("{}", failure::explain(&said, &call.secrets)))
         };
         read.await.map_err(|error| self.unreadable(error))
-    }
-
-    /// Whether a backup has tablespaces. Older versions of pgBackRest list them only as text.
-    pub(crate) async fn has_tablespaces(
-        &self,
-        label: &str,
-        cancel: &CancellationToken,
-    ) -> Result<bool> {
-        let call = self.request(&["info", &format!("--set={label}")]).await?;
-        let text = call
-            .text(cancel)
-            .await
-            .map_err(|error| self.unreadable(error))?;
-        Ok(text.is_some_and(|text| text.lines().any(|line| line.trim() == "tablespaces:")))
     }
 
     /// The record that names the writing cluster, if there is one.
@@ -172,6 +171,33 @@ impl Repository {
             .await
     }
 
+    /// Passes on everything below a directory of the repository, in the order of the paths.
+    pub(super) async fn walk(
+        &self,
+        dir: &str,
+        found: &mut (dyn FnMut(&str, File) + Send),
+        cancel: &CancellationToken,
+    ) -> Result<()> {
+        let args = ["repo-ls", "--recurse", "--output=json", dir];
+        let mut call = self.request(&args).await?;
+        call.separator = b'}';
+        // A name may contain the separator.
+        let mut unread = String::new();
+        let mut add = |piece: &str| {
+            unread.push_str(piece);
+            if let Some((path, file)) = listed(&unread) {
+                found(&path, file);
+                unread.clear();
+            }
+        };
+        call.run(&mut add, cancel).await?;
+        ensure!(
+            !unread.contains('"'),
+            "the listing of {dir} is not understood"
+        );
+        Ok(())
+    }
+
     pub(crate) async fn timelines_in(
         &self,
         catalog: &Catalog,
@@ -183,16 +209,16 @@ impl Repository {
         let read = async {
             for database in catalog.databases.iter().filter(|db| db.system == system) {
                 let dir = format!("archive/{}/{}", self.stanza, database.directory);
-                let mut call = self
-                    .request(&["repo-ls", "--recurse", "--output=json", &dir])
-                    .await?;
-                call.separator = b'}';
-                let mut add = |piece: &str| {
-                    if let Some((path, at)) = listed(piece) {
-                        listing.add(&format!("{dir}/{path}"), at);
+                // An empty file is as good as none.
+                let mut add = |path: &str, file: File| {
+                    if file.size > 0 {
+                        listing.add(
+                            &format!("{dir}/{path}"),
+                            WallTime(file.time.saturating_mul(1000)),
+                        );
                     }
                 };
-                call.run(&mut add, cancel).await?;
+                self.walk(&dir, &mut add, cancel).await?;
             }
             let files = listing.history_files();
             let files = Vec::from_iter(files.map(|(timeline, path)| (timeline, path.to_owned())));
