@@ -190,14 +190,7 @@ impl Found {
             let hex = |at: usize| u64::from_str_radix(name.get(at..at + 8)?, 16).ok();
             Some(Lsn((hex(8)? << 32).saturating_add(hex(16)? * segment_bytes)))
         };
-        let backups = self.backups.iter().map(|backup| Base {
-            label: backup.label.clone(),
-            timeline: backup.timeline,
-            end: backup.stop_lsn,
-            // The end is rounded down to seconds.
-            from: time(WallTime(backup.stop.0.saturating_add(1000))),
-            bytes: backup.size,
-        });
+        let backups = self.backups.iter().map(Base::from);
         let branches = self.timelines.iter().map(|archived| Branch {
             timeline: archived.timeline,
             history: archived.history.clone(),

@@ -106,6 +106,8 @@ async fn run(copy: &Private, method: &Secret, request: &Request, until: Timestam
         end: control.checkpoint,
         from,
         bytes: 0,
+        damage: None,
+        is_misdated: false,
     })
 }
 

@@ -1,15 +1,18 @@
 //! Chooses the backup and the timeline of a recovery.
 //!
 //! PostgreSQL follows the highest timeline in the archive, whoever has written it. [`choose`] follows the timeline that
-//! the cluster used at the target, from the newest backup in that timeline's history.
+//! the cluster used at the target, from the newest sound backup in that timeline's history.
 //!
 //! The worst case is a repository without an owner's record, whose cluster is lost. A copy that began to archive only
 //! after the cluster's last WAL then looks like its successor.
 
+mod base;
 mod lineage;
 pub mod replacement;
 #[cfg(test)]
 mod tests;
+
+pub use base::{Base, Damage, damage_of, starts};
 
 use jiff::Timestamp;
 use proto::ids::SystemId;
@@ -45,19 +48,13 @@ impl History {
     }
 }
 
-/// A backup from which a recovery can start.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Base {
-    /// Its name.
-    pub label: String,
-    /// The timeline on which it was made.
-    pub timeline: Timeline,
-    /// The position at which it has ended.
-    pub end: Lsn,
-    /// The earliest target that it can reach.
-    pub from: Timestamp,
-    /// The size of its data.
-    pub bytes: u64,
+/// What the operator has said about the backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Preference {
+    /// The label of the only backup that may be used.
+    pub backup: Option<String>,
+    /// A damaged backup may be used if no sound one reaches the target.
+    pub accept_damage: bool,
 }
 
 /// What an archive has of one timeline.
@@ -112,6 +109,10 @@ pub struct Plan {
     pub is_guess: bool,
     /// The archive's timelines above the present one.
     pub foreign: Vec<Timeline>,
+    /// The later backups that are not used because of their damage, newest first.
+    pub skipped: Vec<Base>,
+    /// The label of a misdated backup, at whose commits a recovery to a time may stop early.
+    pub misdated: Option<String>,
 }
 
 /// Why nothing can be recovered.
@@ -129,6 +130,16 @@ pub enum Refusal {
     Ambiguous(Vec<Branch>),
     /// The archive's timeline with the cluster's number is another one.
     Foreign(Timeline),
+    /// Only these damaged backups reach the target.
+    Damaged(Vec<Base>),
+    /// The target is a time, and all backups are misdated.
+    Misdated,
+    /// No backup has this label.
+    NoSuchBackup(String),
+    /// The named backup has ended after the target.
+    EndsLater(Base),
+    /// The named backup is not in the history of this timeline.
+    Outside(Base, Timeline),
 }
 
 /// Chooses how to recover to `target`, or else to the end. An earlier attempt may have shown that the timeline
@@ -142,27 +153,51 @@ pub fn choose(
     target: Option<Timestamp>,
     too_late: Option<Timeline>,
 ) -> Result<Plan, Refusal> {
-    let first = archive.backups.iter().map(|backup| backup.from).min();
-    let first = first.ok_or(Refusal::Empty)?;
-    if target.is_some_and(|target| target < first) {
-        return Err(Refusal::TooEarly(first));
-    }
+    choose_with(archive, whose, target, too_late, &Preference::default())
+}
+
+/// [`choose`] with the operator's options. To fall back after a failure, set that backup's [`Base::damage`], and choose
+/// again.
+///
+/// # Errors
+/// See [`Refusal`].
+pub fn choose_with(
+    archive: &Archive,
+    whose: &History,
+    target: Option<Timestamp>,
+    too_late: Option<Timeline>,
+    preference: &Preference,
+) -> Result<Plan, Refusal> {
+    let backups = &archive.backups;
+    let named = admitted(backups, target, preference)?;
     let lineage = lineage::Lineage::of(archive, whose)?;
     let (history, is_guess) = lineage.in_use(target, too_late)?;
-    let usable = archive.backups.iter().filter(|backup| {
-        target.is_none_or(|target| backup.from <= target)
-            && history.contains(backup.timeline, backup.end)
-    });
-    let Some(backup) = usable.max_by_key(|backup| (backup.end, backup.from)) else {
+    let candidates = match named {
+        Some(named) => Vec::from_iter(named.is_in(&history).then_some(named)),
+        None => base::reaching(backups, &history, target),
+    };
+    if candidates.is_empty() {
         // The backups suggest that the target lies in the branch which an unrecorded restore has abandoned.
         let restored = target.and_then(|target| replacement::last_unrecorded(&history, target));
-        return match restored.filter(|_| is_guess) {
-            Some(later) if too_late.is_none_or(|known| later < known) => {
-                choose(archive, whose, target, Some(later))
+        return match (restored.filter(|_| is_guess), named) {
+            (_, Some(named)) => Err(Refusal::Outside(named.clone(), history.timeline)),
+            (Some(later), _) if too_late.is_none_or(|known| later < known) => {
+                choose_with(archive, whose, target, Some(later), preference)
             }
             _ => Err(Refusal::Unreachable(history)),
         };
+    }
+    let sound = match named {
+        Some(named) => named.damage.is_none().then_some(named),
+        None => starts(backups, &history, target).first().copied(),
     };
+    let is_accepted =
+        |it: &&Base| preference.accept_damage && matches!(it.damage, Some(Damage::Known(_)));
+    let Some(backup) = sound.or_else(|| candidates.iter().copied().find(is_accepted)) else {
+        return Err(Refusal::Damaged(candidates.into_iter().cloned().collect()));
+    };
+    let misdated = target.and_then(|time| base::misdated_from(backups, &history, backup, time));
+    let skipped = candidates.into_iter().take_while(|later| *later != backup);
     let above = lineage::real(archive).map(|branch| branch.timeline);
     Ok(Plan {
         backup: backup.clone(),
@@ -173,7 +208,32 @@ pub fn choose(
         present: lineage.present.clone(),
         history,
         is_guess,
+        skipped: skipped.cloned().collect(),
+        misdated: misdated.map(|misdated| misdated.label.clone()),
     })
+}
+
+/// Makes the refusals that need no timeline, and returns the named backup.
+fn admitted<'a>(
+    backups: &'a [Base],
+    target: Option<Timestamp>,
+    preference: &Preference,
+) -> Result<Option<&'a Base>, Refusal> {
+    if let Some(label) = &preference.backup {
+        let named = backups.iter().find(|backup| backup.label == *label);
+        let named = named.ok_or_else(|| Refusal::NoSuchBackup(label.clone()))?;
+        return match !named.is_misdated && target.is_some_and(|target| target < named.from) {
+            true => Err(Refusal::EndsLater(named.clone())),
+            false => Ok(Some(named)),
+        };
+    }
+    let dated = backups.iter().filter(|backup| !backup.is_misdated);
+    match (target, dated.map(|backup| backup.from).min()) {
+        _ if backups.is_empty() => Err(Refusal::Empty),
+        (Some(_), None) => Err(Refusal::Misdated),
+        (Some(target), Some(first)) if target < first => Err(Refusal::TooEarly(first)),
+        _ => Ok(None),
+    }
 }
 
 impl fmt::Display for Branch {
@@ -221,6 +281,28 @@ impl fmt::Display for Refusal {
             Self::Foreign(number) => write!(
                 f,
                 "timeline {number} in the archive is not this cluster's timeline {number}, so another cluster writes there. To restore that cluster's data, add --timeline {number}"
+            ),
+            Self::Damaged(backups) => write!(
+                f,
+                "each backup that may be used is damaged: {}",
+                damage_of(backups)
+            ),
+            Self::Misdated => f.write_str(
+                "a wrong clock has dated all backups, so none can be chosen by a time: name one with --backup, or use --to latest",
+            ),
+            Self::NoSuchBackup(label) => write!(
+                f,
+                "the repository has no backup {label} of this database: `gardenctl backup list` shows the labels"
+            ),
+            Self::EndsLater(backup) => write!(
+                f,
+                "backup {} has ended after the target: the earliest time that it can restore is {}",
+                backup.label, backup.from
+            ),
+            Self::Outside(backup, followed) => write!(
+                f,
+                "backup {} is not in the history of timeline {followed}: name another backup, or add --timeline {}",
+                backup.label, backup.timeline
             ),
         }
     }

@@ -38,6 +38,8 @@ impl Archive {
             end: Lsn(lsn(segment).0 + 200),
             from: at(minute),
             bytes: 0,
+            damage: None,
+            is_misdated: false,
         });
     }
 
@@ -82,7 +84,11 @@ impl Archive {
     }
 
     fn chosen(&self, whose: &History, minute: Option<i64>) -> String {
-        match choose(self, whose, minute.map(at), None) {
+        self.preferred(whose, minute, &Preference::default())
+    }
+
+    fn preferred(&self, whose: &History, minute: Option<i64>, preference: &Preference) -> String {
+        match choose_with(self, whose, minute.map(at), None, preference) {
             Ok(plan) => format!("{} along {}", plan.backup.label, plan.history.timeline),
             Err(refusal) => refusal.to_string(),
         }
@@ -233,5 +239,99 @@ fn bad_input_is_named() {
         (Archive::default().chosen(&named, None), "has no backup"),
     ] {
         assert!(said.contains(expected), "{said}");
+    }
+}
+
+/// Backups from the minutes 10, 20, 30 and 40.
+fn four_backups() -> Archive {
+    let mut archive = archive(50, 50);
+    for minute in [20, 30, 40] {
+        archive.back_up(1, minute, minute.cast_signed());
+    }
+    archive
+}
+
+fn naming(label: &str) -> Preference {
+    Preference {
+        backup: Some(label.into()),
+        accept_damage: false,
+    }
+}
+
+#[test]
+fn a_damaged_backup_is_used_only_on_request_and_if_no_sound_one_reaches_the_target() {
+    let mut archive = four_backups();
+    let own = archive.own(1);
+    archive.backups[0].damage = Some(Damage::Known("bad pages".into()));
+    archive.backups[2].damage = Some(Damage::Known("a missing file".into()));
+    archive.backups[3].damage = Some(Damage::Failed("a wrong checksum".into()));
+    let accepting = Preference {
+        backup: None,
+        accept_damage: true,
+    };
+    for minute in [None, Some(45), Some(35), Some(20)] {
+        assert_eq!(archive.chosen(&own, minute), "1@20 along 1");
+        assert_eq!(archive.preferred(&own, minute, &accepting), "1@20 along 1");
+    }
+    let plan = choose(&archive, &own, None, None).expect("a plan");
+    assert_eq!(plan.skipped, [3, 2].map(|n| archive.backups[n].clone()));
+    let said = archive.chosen(&own, Some(15));
+    assert!(said.contains("1@10 (bad pages)"), "{said}");
+    assert!(said.ends_with("--accept-damage"), "{said}");
+    let accepted = archive.preferred(&own, Some(15), &accepting);
+    assert_eq!(accepted, "1@10 along 1");
+
+    archive.backups.drain(..3);
+    let said = archive.preferred(&own, None, &accepting);
+    assert!(said.ends_with("1@40 (a wrong checksum)"), "{said}");
+}
+
+#[test]
+fn a_named_backup_has_no_substitute() {
+    let mut archive = four_backups();
+    archive.fork(1, 35, &before(35), (50, 60));
+    archive.replaces(1);
+    archive.backups[2].damage = Some(Damage::Known("bad pages".into()));
+    for (label, minute, expected) in [
+        ("1@10", None, "1@10 along 2"),
+        ("1@40", Some(45), "1@40 along 1"),
+        ("1@40", None, "add --timeline 1"),
+        ("1@30", None, "1@30 (bad pages)"),
+        ("1@20", Some(15), "has ended after the target"),
+        ("1@15", None, "no backup 1@15"),
+    ] {
+        let said = archive.preferred(&archive.own(2), minute, &naming(label));
+        assert!(said.contains(expected), "{said}");
+    }
+}
+
+#[test]
+fn a_misdated_backup_is_neither_chosen_by_a_time_nor_passed_by_a_fallback() {
+    for wrong_date in [1, 9000] {
+        let mut archive = four_backups();
+        let own = archive.own(1);
+        (archive.backups[2].from, archive.backups[2].is_misdated) = (at(wrong_date), true);
+        let labels = |minute: Option<i64>| {
+            let all = starts(&archive.backups, &archive.file(1), minute.map(at));
+            Vec::from_iter(all.iter().map(|backup| backup.label.as_str())).join(" ")
+        };
+        assert_eq!(labels(None), "1@40 1@30 1@20 1@10");
+        assert_eq!(labels(Some(45)), "1@40");
+        assert_eq!(labels(Some(35)), "1@20 1@10");
+        assert_eq!(labels(Some(5)), "");
+        let warns = |minute, preference: &Preference| {
+            let plan = choose_with(&archive, &own, Some(at(minute)), None, preference);
+            plan.expect("a plan").misdated.is_some()
+        };
+        let warned = [15, 35, 45].map(|minute| warns(minute, &Preference::default()));
+        assert_eq!(warned, [false, true, false]);
+        assert!(warns(45, &naming("1@30")) && warns(45, &naming("1@10")));
+        assert!(archive.chosen(&own, Some(5)).contains("T00:10"));
+
+        archive.backups[3].damage = Some(Damage::Failed("unreadable".into()));
+        assert!(archive.chosen(&own, Some(45)).contains("1@40 (unreadable)"));
+        assert_eq!(archive.chosen(&own, None), "1@30 along 1");
+        archive.backups.retain(|backup| backup.is_misdated);
+        assert!(archive.chosen(&own, Some(45)).contains("--backup"));
     }
 }
