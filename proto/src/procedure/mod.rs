@@ -7,9 +7,11 @@
 pub mod commit;
 mod course;
 mod event;
+mod label;
 
 pub use course::{Command, Facts, Refusal, Work, advice, next};
 pub use event::Event;
+pub use label::Label;
 
 use crate::dcs::{Key, Snapshot};
 use crate::ids::{Epoch, MemberName, SystemId};
@@ -159,6 +161,7 @@ impl Procedure {
             (Step::SwitchBack, Start | Done) => self.back,
             (Step::SwitchBack, Undo) | (Step::Unpark, Undo | Start | Done) => true,
             (Step::Review, Start) | (Step::End, Finish) => true,
+            (Step::Commits(_), Prepare | Stop) => true,
             (Step::Room(_) | Step::Archive | Step::Position | Step::Status, _) => true,
             _ => false,
         }
@@ -186,6 +189,8 @@ pub enum Step {
     Create,
     /// [`Self::Create`] for a restore, with options.
     Recover(Recovery),
+    /// Count the commits of the old data from this transaction ID on. The member is the primary, or has parked as such.
+    Commits(u64),
     /// Stop the server that shows the restored data.
     Seal,
     /// Behave as if the tag `nofailover` were set, for [`ABSTENTION`].
@@ -218,6 +223,24 @@ pub struct Recovery {
     pub accept_short: bool,
     /// The primary has archived its WAL up to here.
     pub must_reach: Option<Lsn>,
+    /// The only backup that may be used.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup: Option<Label>,
+    /// Keep a copy with damaged pages.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub accept_damage: bool,
+    /// The copy must lack no commit, so count its [`Commits`] from this transaction ID on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub count_from: Option<u64>,
+}
+
+/// How many transactions have committed. A copy that has as many as its original lacks none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Commits {
+    /// The first transaction ID that is counted, with its epoch.
+    pub from: u64,
+    /// The committed transactions and subtransactions.
+    pub count: u64,
 }
 
 /// The body of `POST /garden/procedure`.
@@ -269,4 +292,10 @@ pub struct Report {
     pub has_old: bool,
     /// Whether the member has the new data or waits for it, and has not returned to the old.
     pub has_new: bool,
+    /// All transactions below this ID had ended before the WAL was archived.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub oldest_open: Option<u64>,
+    /// The commits of the old data, or those of a copy that must lack none of them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub commits: Option<Commits>,
 }

@@ -142,7 +142,7 @@ fn options(args: &Restore) -> Recovery {
     Recovery {
         timeline: args.timeline.map(Timeline),
         accept_short: args.accept_short,
-        must_reach: None,
+        ..Recovery::default()
     }
 }
 
