@@ -215,7 +215,7 @@ patroni_binaries() {
 }
 
 # The released version that upgrades are tried from, and back to.
-released_commit=46bd2a10
+released_commit=94ee1563
 
 # released_agent: prints the directory of its programs. They are built once, from the repository's own history.
 released_agent() {

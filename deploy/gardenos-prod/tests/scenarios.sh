@@ -110,7 +110,7 @@ install_docker() {
 
 # A stack of version 0.5.0, with its agent. Sign-ups are open, as they were by default.
 deploy_last_release() {
-    local dir=$work/released
+    local dir=$work/released released_commit=46bd2a10
     mkdir -p "$dir"
     git -C "$project" archive "$released_commit" deploy | tar -C "$dir" -x
     cp "$(released_agent)/garden-agent" "$dir"

@@ -38,7 +38,7 @@ schedule_checks() {
 
 # Replaces the stack by one of version 0.5.0, with changed timers and a changed retention.
 released_stack() {
-    local dir=$work/of-0.5.0 timer
+    local dir=$work/of-0.5.0 released_commit=46bd2a10 timer
     [ -z "$stack" ] || quietly compose down -v --remove-orphans
     prepare_stack
     find "$work/small" -mindepth 1 -delete

@@ -78,7 +78,7 @@ agent_upgrade() {
     forget_data
     rm -rf "$work"/clone/{my-garden,earlier}
     mkdir "$work/clone/earlier"
-    git -C "$project" archive "$released_commit" deploy/{kubernetes,lib,haproxy,systemd} | tar -C "$work/clone/earlier" -x
+    git -C "$project" archive 46bd2a10 deploy/{kubernetes,lib,haproxy,systemd} | tar -C "$work/clone/earlier" -x
     typed "earlier/$(block $agent_page '2. Start')"
     await 120 "the cluster is whole" is_whole
     add_application

@@ -145,3 +145,24 @@ pub fn set_etcd_hosts(config: &mut Value, hosts: &[String]) -> Option<Vec<String
     *entry = hosts.clone().into();
     Some(hosts)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_bundle_of_a_release_opens_whole() {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("../tests/offline/stored/94ee1563/init/node1.bundle");
+        let stored: Value = serde_json::from_str(&files::read(&path).expect("read")).expect("JSON");
+        let read = serde_json::json!(Bundle::read(&path).expect("a bundle"));
+        for (name, value) in stored.as_object().expect("an object") {
+            assert!(read[name] == *value, "{name}");
+        }
+        let dynamic = read["config"]["bootstrap"]["dcs"]
+            .as_object()
+            .expect("an object");
+        assert!(garden_config::dynamic::problems(dynamic).is_empty());
+        assert!(garden_config::dynamic::unknown(dynamic).is_empty());
+    }
+}

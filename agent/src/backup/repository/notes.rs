@@ -61,3 +61,24 @@ pub(super) fn write(home: &Path, name: &str, content: Option<&str>) -> Result<()
         anyhow!("could not write {}: {why}", path.display())
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_note_of_a_release_opens_whole() {
+        let home = Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("tests/offline/stored/94ee1563/backups/data.garden");
+        let stored: Option<serde_json::Value> = parsed(&home, BACKUP_TOKEN_FILE).expect("JSON");
+        let (stored, read) = (
+            stored.expect("a file"),
+            serde_json::json!(note(&home).expect("a note")),
+        );
+        // The offline tests compare the claim.
+        let fields = stored.as_object().expect("an object");
+        for (name, value) in fields.iter().filter(|(name, _)| *name != "claim") {
+            assert_eq!(read[name], *value, "{name}");
+        }
+    }
+}

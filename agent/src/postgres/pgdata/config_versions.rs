@@ -167,6 +167,17 @@ mod tests {
     }
 
     #[test]
+    fn the_file_of_a_release_opens_whole() {
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/offline/stored/94ee1563/data");
+        let cloned = Cloned::read(&dir).expect("a configuration");
+        let stored = std::fs::read_to_string(dir.join(VERSIONS_FILE)).expect("read");
+        assert_eq!(
+            serde_json::to_string(&cloned.versions).expect("JSON"),
+            stored
+        );
+    }
+
+    #[test]
     fn the_file_counts_only_with_its_own_configuration() {
         let temp = tempfile::tempdir().expect("a temporary directory");
         let (dir, versions) = (temp.path(), seen(&[(10, 30), (20, 40)]));

@@ -1,8 +1,12 @@
 //! What each release has stored must open whole. A folder here has the keys and files that one release, named by its
-//! commit, has written. The test `upgrade::fixture` of `chaos-tests` records a new one.
+//! commit, has written. The test `upgrade::fixture` of `chaos-tests` records a new one. The secrets in `init` were made
+//! for these tests, and protect nothing.
 
 use garden_agent::journal::{Entry as JournalEntry, Shown};
 use garden_agent::postgres::pgdata::{FoundState, read_cluster, read_state};
+use garden_backup::ownership::{Claim, OwnerRecord};
+use garden_backup::record::Record;
+use garden_backup::{Catalog, Kind};
 use garden_report::lost::Tail;
 use proto::archive::Ledger;
 use proto::dcs::{ClusterView, Entry, Snapshot};
@@ -13,10 +17,11 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
-/// The formats 1 to 6.
-const RELEASES: [&str; 6] = [
-    "6a737b5", "27c19b9", "a743567", "9e67598", "0fb6b141", "46bd2a10",
+/// The formats 1 to 7.
+const RELEASES: [&str; 7] = [
+    "6a737b5", "27c19b9", "a743567", "9e67598", "0fb6b141", "46bd2a10", "94ee1563",
 ];
 
 fn folders() -> impl Iterator<Item = PathBuf> {
@@ -123,6 +128,8 @@ fn the_files_of_each_release_open_whole() {
                         document(&self::text(&folder.join("etcd/config")))
                     );
                 }
+                // A unit test of its private type reads it.
+                Some("garden.config-versions") => {}
                 Some("tail.json") => assert_whole::<Tail>(&place, &document(&text)),
                 Some("ledger.json") => assert_whole::<Ledger>(&place, &document(&text)["ledger"]),
                 Some("journal.jsonl") => {
@@ -133,6 +140,64 @@ fn the_files_of_each_release_open_whole() {
                 }
                 _ => panic!("{place} has no reader"),
             }
+        }
+    }
+}
+
+/// This folder of each release since the first that has it.
+fn since_backups(name: &str) -> impl Iterator<Item = PathBuf> {
+    let since = folders().skip_while(|folder| !folder.ends_with("94ee1563"));
+    since.map(move |folder| folder.join(name))
+}
+
+#[test]
+fn what_each_release_knows_of_its_backups_opens_whole() {
+    for path in since_backups("backups").flat_map(|folder| files(&folder)) {
+        let (place, text) = (path.display().to_string(), text(&path));
+        let stored = document(&text);
+        match path.file_name().and_then(|name| name.to_str()) {
+            Some("backup") => assert_whole::<Record>(&place, &stored),
+            Some("backup_token") => assert_whole::<Claim>(&place, &stored),
+            Some("garden.json") => assert_whole::<OwnerRecord>(&place, &stored),
+            // A unit test of its private type reads the rest.
+            Some("backup_token.json") => assert_whole::<Claim>(&place, &stored["claim"]),
+            Some("info.json") => {
+                let catalog = Catalog::parse(&text).expect("a catalog");
+                let kinds = Vec::from_iter(catalog.backups.iter().map(|backup| backup.kind));
+                assert_eq!(kinds, [Kind::Full, Kind::Incremental], "{place}");
+                for (index, backup) in catalog.backups.iter().enumerate() {
+                    let listed = &stored[0]["backup"][index];
+                    assert_eq!(listed["label"], backup.label, "{place}");
+                    assert_eq!(listed["archive"]["start"], backup.first_segment, "{place}");
+                    assert!(catalog.knows(backup.system), "{place}");
+                }
+            }
+            _ => panic!("{place} has no reader"),
+        }
+    }
+}
+
+/// A unit test of `gardenctl` reads the bundles.
+#[test]
+fn the_directory_of_init_is_recognized_and_issues_certificates() {
+    for folder in since_backups("init") {
+        let copy = tempfile::tempdir().expect("a directory");
+        let copied = |path: &Path| copy.path().join(path.file_name().expect("a name"));
+        for path in files(&folder) {
+            fs::copy(&path, copied(&path)).expect("copied");
+        }
+        for words in [
+            "init node1=192.0.2.1 --backup /mnt/backups --also db.example.org --dir .",
+            "make-certs . node2=192.0.2.2",
+        ] {
+            let mut command = Command::new(env!("CARGO_BIN_EXE_gardenctl"));
+            let output = command.args(words.split(' ')).current_dir(&copy).output();
+            let output = output.expect("it runs");
+            assert!(output.status.success(), "{words}: {output:?}");
+        }
+        assert!(copy.path().join("node2/server.crt").exists());
+        for path in files(&folder) {
+            assert_eq!(text(&copied(&path)), text(&path), "{}", path.display());
         }
     }
 }

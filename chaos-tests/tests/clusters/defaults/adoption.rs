@@ -1,5 +1,5 @@
 //! Three members change from another program to this version under writes, with and without the keys that have
-//! defaults. The tests are in `upgrade` and `patroni`, which have those programs.
+//! defaults. The tests are in `patroni`, which has that program.
 
 use super::{WATCHED, commits_alone, nothing_is_lost, three_have_joined};
 use anyhow::{Context, Result, ensure};

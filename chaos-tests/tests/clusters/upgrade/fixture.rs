@@ -1,11 +1,14 @@
 //! Saves what a release stores, as a fixture for `agent/tests/offline/stored/`.
 
 use super::absent::start_in_order;
+use super::interfaces::execute;
 use super::{cluster_with, released};
 use crate::lost;
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
+use chaos_tests::backups::{self, archive_all, backed_up, state_until};
 use chaos_tests::procedures::{restorable, shell, whole};
 use chaos_tests::steps::{REST, SETTLE_LIMIT};
+use chaos_tests::template::SCOPE;
 use chaos_tests::{Cluster, Fault, cluster_test};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,6 +34,8 @@ fn the_released_version_has_a_fixture() {
         }
         let mut stored = after_a_loss(&released).await?;
         stored.extend(after_a_restore(&released).await?);
+        stored.extend(with_backups(&released).await?);
+        stored.extend(of_init(&released)?);
         for (name, text) in stored {
             let path = folder.join(name);
             fs::create_dir_all(path.parent().context("a directory")?)?;
@@ -86,6 +91,52 @@ async fn after_a_restore(released: &Path) -> Result<Option<(String, String)>> {
     leader.sql("DROP TABLE orders").await?;
     shell(leader, &format!("{ctl} restore --force --to '{time}'"))?;
     key_of(&cluster, "procedure").await
+}
+
+/// The keys, a member's notes and the repository's own files after two backups, a switchover and a trial.
+async fn with_backups(released: &Path) -> Result<BTreeMap<String, String>> {
+    let cluster = backed_up(cluster_with(released, &[0, 1])?.members(2).etcds(1)).await?;
+    let first = whole(&cluster).await?;
+    archive_all(first).await?;
+    for words in ["backup now", "switchover --force", "backup verify"] {
+        super::released_ctl(&cluster, words).await?;
+        archive_all(whole(&cluster).await?).await?;
+    }
+    let leader = whole(&cluster).await?;
+    state_until(leader, "a proof", |state| state["last_proved"].is_u64()).await?;
+
+    let mut stored = Vec::new();
+    for key in ["backup", "backup_token"] {
+        stored.push(key_of(&cluster, key).await?.context("a key")?);
+    }
+    let note = "data.garden/backup_token.json";
+    stored.push((note.into(), fs::read_to_string(first.dir.join(note))?));
+    let program = format!("pgbackrest --config=$PWD/data.garden/pgbackrest.conf --stanza={SCOPE}");
+    let info = shell(leader, &format!("{program} info --output=json"))?;
+    stored.push(("repository/info.json".into(), info));
+    let files = backups::files(&backups::repository(&cluster));
+    let record = files.iter().find(|path| path.ends_with("garden.json"));
+    let record = fs::read_to_string(record.context("the owner's record")?)?;
+    stored.push(("repository/garden.json".into(), record));
+    let named =
+        |(name, text): (String, String)| (format!("backups/{name}"), portable(&cluster, &text));
+    Ok(stored.into_iter().map(named).collect())
+}
+
+/// The directory of `gardenctl init`, with its bundle. Its secrets protect nothing.
+fn of_init(released: &Path) -> Result<BTreeMap<String, String>> {
+    let dir = std::env::temp_dir().join(format!("garden-init-{}", std::process::id()));
+    let words = "init node1=192.0.2.1 --backup /mnt/backups --also db.example.org --dir";
+    let words = words.split(' ').chain(dir.to_str());
+    let (status, printed) = execute(&released.join("gardenctl"), words)?;
+    ensure!(status == 0, "{printed}");
+    let mut stored = BTreeMap::new();
+    for path in backups::files(&dir) {
+        let name = format!("init/{}", path.strip_prefix(&dir)?.display());
+        stored.insert(name, fs::read_to_string(&path)?);
+    }
+    fs::remove_dir_all(dir)?;
+    Ok(stored)
 }
 
 async fn key_of(cluster: &Cluster, key: &str) -> Result<Option<(String, String)>> {

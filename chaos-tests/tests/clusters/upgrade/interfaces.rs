@@ -183,7 +183,10 @@ async fn facts(cluster: &Cluster) -> Result<Facts> {
 }
 
 /// The exit code and the output. The harness collects all children that have ended, so only it can wait for one.
-fn execute<'w>(program: &Path, words: impl Iterator<Item = &'w str>) -> Result<(i32, String)> {
+pub(super) fn execute<'w>(
+    program: &Path,
+    words: impl Iterator<Item = &'w str>,
+) -> Result<(i32, String)> {
     let dir = std::env::temp_dir();
     let log = dir.join(format!("garden-interfaces-{}.out", std::process::id()));
     let launch = Launch {

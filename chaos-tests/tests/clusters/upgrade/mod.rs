@@ -5,7 +5,6 @@
 
 mod absent;
 mod backups;
-mod defaults;
 mod fixture;
 mod interfaces;
 mod schedule;
@@ -39,13 +38,22 @@ fn released() -> PathBuf {
     found.expect("GARDEN_RELEASED is not set: run ./deploy/test --long upgrades")
 }
 
+/// Runs the released `gardenctl`, which must succeed.
+async fn released_ctl(cluster: &Cluster, words: &str) -> Result<()> {
+    let words = Vec::from_iter(words.split(' '));
+    let program = released().join("gardenctl");
+    let (status, output) = cluster.control(&program, &words).await?;
+    ensure!(status.success(), "{words:?}: {output}");
+    Ok(())
+}
+
 /// A cluster in which these members run the released version.
 fn cluster_with(released: &Path, members: &[u16]) -> Result<Builder> {
     let binaries = Binaries::find()?.with_patroni(released.join("garden-agent"));
     let builder = Builder::new(binaries).quick().patroni(members);
     Ok(builder.configure(|settings| {
         settings.synchronous_mode = json!("quorum");
-        // The released version uses these times, and this one reads them as a `patience`.
+        // Earlier versions have stored these times, which count as a `patience`.
         settings.dynamic = json!({ "garden": { "profile": "safe", "renew_ms": 400 } });
     }))
 }
