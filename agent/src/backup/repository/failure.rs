@@ -78,6 +78,22 @@ pub(super) fn explain(said: &str, secrets: &[Secret]) -> String {
     }
 }
 
+/// Skips the warnings about options that this pgBackRest does not know. It prints them before it has read its log
+/// levels, and in newer versions to standard output, in front of its answer.
+pub(super) fn after_option_warnings(mut text: &str) -> &str {
+    let starts = [
+        "WARN: configuration file contains ",
+        "WARN: environment contains ",
+    ];
+    while let Some((line, rest)) = text.split_once('\n')
+        && let line = line.trim_start_matches("P00").trim_start()
+        && starts.iter().any(|start| line.starts_with(start))
+    {
+        text = rest;
+    }
+    text
+}
+
 /// Hides the secrets. A short one is hidden only as a whole word, or little of the text would remain.
 fn masked(text: &str, secrets: &[Secret]) -> String {
     let mut secrets = Vec::from_iter(secrets.iter().map(Secret::reveal));

@@ -149,13 +149,18 @@ impl Call {
             tokio::io::copy(&mut stderr.into_inner(), &mut tokio::io::sink()).await?;
             io::Result::Ok((
                 child.wait().await?,
-                String::from_utf8_lossy(&said).into_owned(),
+                failure::after_option_warnings(&String::from_utf8_lossy(&said)).to_owned(),
             ))
         };
         tokio::pin!(ending);
         let mut samples = tokio::time::interval_at(Instant::now() + SAMPLE, SAMPLE);
         let (mut active, mut moved) = (Instant::now(), 0);
         let (mut is_open, mut ended) = (true, None);
+        let is_log = self
+            .tool
+            .args
+            .iter()
+            .any(|arg| arg == "--log-level-console=detail");
         loop {
             if let Some(ended) = ended.take_if(|_| !is_open) {
                 return Ok(ended);
@@ -164,7 +169,8 @@ impl Call {
             tokio::select! {
                 read = stdout.read_until(self.separator, &mut piece), if is_open => {
                     is_open = read? > 0;
-                    sink(&String::from_utf8_lossy(&piece));
+                    let text = String::from_utf8_lossy(&piece);
+                    sink(if is_log { &text } else { failure::after_option_warnings(&text) });
                     piece.clear();
                     active = Instant::now();
                 }

@@ -4,6 +4,7 @@ mod adoption;
 mod chosen;
 mod mistakes;
 mod moves;
+mod options;
 mod own_settings;
 mod quick;
 mod writers;
