@@ -286,7 +286,7 @@ trap 'exit 130' INT TERM HUP
 # The login scripts of the host may print other lines.
 received=$(on_host 'mktemp -d /var/tmp/gardenos-received.XXXXXXXX' </dev/null | grep -x '/var/tmp/gardenos-received\.[A-Za-z0-9]*') ||
     die "cannot log in to $host with ssh; nothing was done"
-send_files deploy/gardenos-prod deploy/monitoring deploy/Dockerfile deploy/docker
+send_files deploy/gardenos-prod deploy/monitoring deploy/Dockerfile deploy/docker deploy/lib/apt-wait
 assignments MODE SIGN_UPS NEW_TABLES WITHOUT_SUPABASE WITHOUT_OLD BUILD YES ASK PUBLIC_HOST $old_options | send options
 if server attach; then
     read_options

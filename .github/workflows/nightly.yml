@@ -110,7 +110,7 @@ jobs:
       - uses: actions/checkout@v4
       - name: Let root log in on this machine
         run: |
-          sudo apt-get update && sudo apt-get install -y openssh-server
+          sudo ./deploy/lib/apt-wait 900 sh -c 'apt-get update && apt-get install -y openssh-server'
           cd "$RUNNER_TEMP"
           ssh-keygen -q -t ed25519 -N '' -f key
           sudo mkdir -p /run/sshd

@@ -29,6 +29,9 @@ as_root() {
     fi
 }
 
+# with_apt COMMAND...: runs it as root, and waits up to a quarter of an hour while another program uses apt.
+with_apt() { as_root "$project/deploy/lib/apt-wait" 900 "$@"; }
+
 # missing_packages PACKAGE=PROBE...: prints each package whose probe does not exist. A probe is a path or the name of a
 # program; a colon separates alternatives.
 missing_packages() {
@@ -64,7 +67,7 @@ install_missing() {
     [ "${#missing[@]}" -gt 0 ] || return 0
     reason=$(can_provide "$@") || die "$reason"
     say "installing with apt-get, without starting or enabling a server: ${missing[*]}"
-    as_root "$project/deploy/lib/apt-install" "${missing[@]}" || die "apt-get could not install: ${missing[*]}"
+    with_apt "$project/deploy/lib/apt-install" "${missing[@]}" || die "apt-get could not install: ${missing[*]}"
 }
 
 # What building needs: a linker, protoc with the files it includes for etcd's protocol, certificates for

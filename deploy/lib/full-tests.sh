@@ -50,6 +50,7 @@ full_tier() {
         step "tests with servers, $(server_names "$version")" \
             on_postgres "$version" cargo nextest run --profile servers "${targets[@]}" --filterset "$2"
     done
+    step "waiting for the locks of apt" ./deploy/lib/test-apt-wait
     step "an upgrade and a restore of a lived-in database" lived_in
 }
 

@@ -82,7 +82,7 @@ debian_lists() {
     mkdir -p "$dir/apt/lists/partial" "$dir/apt/cache/archives/partial"
     touch "$dir/apt/status"
     # Without its package lists, apt cannot report the label of a mirror.
-    [ -n "$(debian_mirror Debian)" ] || as_root apt-get update -q >&2
+    [ -n "$(debian_mirror Debian)" ] || with_apt apt-get update -q >&2
     for release in "$@"; do
         case $release in *-security) label=Debian-Security ;; *) label=Debian ;; esac
         mirror=$(debian_mirror "$label")

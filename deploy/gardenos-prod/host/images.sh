@@ -4,6 +4,9 @@
 
 has_compose() { docker compose version >/dev/null 2>&1 || command -v docker-compose >/dev/null; }
 
+# A server that has just booted may still be installing its updates.
+with_apt() { bash "$received/deploy/lib/apt-wait" 900 "$@"; }
+
 step_docker() {
     local wanted=() package
     command -v docker >/dev/null || wanted+=(docker.io)
@@ -13,14 +16,14 @@ step_docker() {
     if [ "${#wanted[@]}" -gt 0 ] || ! has_compose; then
         command -v apt-get >/dev/null || die "install these packages by hand, then run this again: ${wanted[*]:-docker-compose}"
         # Finish any interrupted installation.
-        dpkg --configure -a >/dev/null
-        apt-get update -qq
+        with_apt dpkg --configure -a >/dev/null
+        with_apt apt-get update -qq
         has_compose || for package in docker-compose-v2 docker-compose-plugin docker-compose; do
             # Package names differ between distributions, so use the first that is available.
             if apt-cache show "$package" >/dev/null 2>&1; then wanted+=("$package") && break; fi
         done
         # Debian 13 only recommends Docker's client and AppArmor. needrestart would restart the old database.
-        DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 apt-get install -qqy "${wanted[@]}" >"$var/apt.log" 2>&1 ||
+        DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 with_apt apt-get install -qqy "${wanted[@]}" >"$var/apt.log" 2>&1 ||
             { tail -n 5 "$var/apt.log" >&2 && die "apt-get cannot install ${wanted[*]}"; }
         say "installed ${wanted[*]}"
     fi
