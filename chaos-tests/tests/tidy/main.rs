@@ -1,5 +1,6 @@
 //! Checks rules of this repository. The tests read the sources as text, which `cargo fmt` has formatted.
 
+mod changed;
 mod comments;
 mod crates;
 mod layers;
