@@ -1,4 +1,4 @@
-//! Distinguishes a file that the archive lacks from an archive that fails.
+//! What one run of the command shows by itself. [`super::trial`] decides where that is not enough.
 //!
 //! | program | missing file | error |
 //! |---|---|---|
@@ -6,9 +6,8 @@
 //! | WAL-G | 74; older versions 1, and a message | 1 |
 //! | Barman | 1, with or without a message | 2 to 4; 1 and another message |
 //! | `cp`, `scp`, `rsync`, `gzip`, `aws`, `curl` | any status, and a message | any status, and another message |
-//!
-//! The worst case: a script that hides both the status and the message of an error reports a missing file. The
-//! recovery then ends early, which only its comparison with the expected end reveals.
+
+use std::process::ExitStatus;
 
 /// What a command has reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,11 +20,24 @@ pub(crate) enum Answer {
     Unusable,
 }
 
+/// The end of one run.
+#[derive(Clone, Debug)]
+pub(super) struct Reply {
+    pub status: ExitStatus,
+    pub output: String,
+}
+
+/// What a [`Reply`] shows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Reading {
+    /// The reply follows a known convention.
+    Plain(Answer),
+    /// It follows none. The answer is a guess from its words.
+    Unclear(Answer),
+}
+
 /// WAL-G's status for a missing file, `EX_IOERR`.
 const WAL_G_MISSING: i32 = 74;
-
-/// pgBackRest's errors. With several repositories, it only warns of one that fails.
-const PGBACKREST_ERRORS: [&str; 2] = ["error: [", "error] "];
 
 /// These words count only in a line with the file's name, so that a missing configuration or key is an error.
 const ABSENT: [&str; 7] = [
@@ -41,7 +53,7 @@ const ABSENT: [&str; 7] = [
 /// The messages of `curl` and `wget`, which do not name the file.
 const HTTP_ABSENT: [&str; 2] = ["returned error: 404", "error 404: not found"];
 
-/// With these words, status 1 is an error.
+/// With these words, status 1 is guessed to be an error.
 const COMPLAINTS: [&str; 11] = [
     "error",
     "fatal",
@@ -56,29 +68,68 @@ const COMPLAINTS: [&str; 11] = [
     "no such",
 ];
 
-/// Reads the status (`None` after a signal) and the output of `command`, which was asked for the file `name`.
-pub(crate) fn of(command: &str, name: &str, status: Option<i32>, output: &str) -> Answer {
-    let (output, name) = (output.to_lowercase(), name.to_lowercase());
-    let has = |text: &str, words: &[&str]| words.iter().any(|word| text.contains(word));
-    let names_absence = |line: &str| line.contains(&name) && has(line, &ABSENT);
-    let is_absent = output.lines().any(names_absence) || has(&output, &HTTP_ABSENT);
-    match status {
-        Some(0) => Answer::Found,
-        Some(126 | 127) => Answer::Unusable,
-        None | Some(128..) => Answer::Error,
-        _ if has(&output, &PGBACKREST_ERRORS) => Answer::Error,
-        _ if is_absent => Answer::Missing,
-        Some(WAL_G_MISSING) => Answer::Missing,
-        Some(1) if !has(&output, &COMPLAINTS) && !command.contains("wal-g ") => Answer::Missing,
-        Some(_) => Answer::Error,
+/// `ERROR: [039]: …`. With several repositories, pgBackRest only warns of one that fails.
+fn is_pgbackrest_error(line: &str) -> bool {
+    let code = line
+        .split_once("ERROR: [")
+        .and_then(|(_, rest)| rest.split_once("]: "));
+    code.is_some_and(|(code, _)| code.len() == 3 && code.bytes().all(|b| b.is_ascii_digit()))
+        || line.contains("WARN: repo") && line.contains("Error] ")
+}
+
+/// pgBackRest names each option that its version does not know, such as `checksum-page-error`.
+fn is_about_an_option(line: &str) -> bool {
+    [
+        "WARN: configuration file contains",
+        "WARN: environment contains",
+    ]
+    .iter()
+    .any(|start| line.contains(start))
+}
+
+impl Reply {
+    /// Reads the reply of `command`, which was asked for the file `name`.
+    pub fn read(&self, command: &str, name: &str) -> Reading {
+        let lines = Vec::from_iter(self.output.lines().filter(|line| !is_about_an_option(line)));
+        let (output, name) = (lines.join("\n").to_lowercase(), name.to_lowercase());
+        let has = |text: &str, words: &[&str]| words.iter().any(|word| text.contains(word));
+        let names_absence = |line: &str| line.contains(&name) && has(line, &ABSENT);
+        let is_absent = output.lines().any(names_absence) || has(&output, &HTTP_ABSENT);
+        match self.status.code() {
+            Some(0) => Reading::Plain(Answer::Found),
+            Some(126 | 127) => Reading::Plain(Answer::Unusable),
+            None | Some(128..) => Reading::Plain(Answer::Error),
+            _ if lines.iter().copied().any(is_pgbackrest_error) => Reading::Plain(Answer::Error),
+            _ if is_absent => Reading::Plain(Answer::Missing),
+            Some(WAL_G_MISSING) => Reading::Plain(Answer::Missing),
+            Some(1) if command.contains("wal-g ") => Reading::Unclear(Answer::Error),
+            Some(1) if output.trim().is_empty() => Reading::Plain(Answer::Missing),
+            Some(1) if !has(&output, &COMPLAINTS) => Reading::Unclear(Answer::Missing),
+            Some(_) => Reading::Unclear(Answer::Error),
+        }
+    }
+}
+
+impl Reading {
+    /// The answer, if there can be no trial.
+    pub fn guess(self) -> Answer {
+        let (Self::Plain(answer) | Self::Unclear(answer)) = self;
+        answer
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::os::unix::process::ExitStatusExt;
 
     const NAME: &str = "00000001000000000000040A";
+
+    fn of(command: &str, name: &str, status: Option<i32>, output: &str) -> Answer {
+        let status = ExitStatus::from_raw(status.map_or(9, |code| code << 8));
+        let output = output.to_owned();
+        Reply { status, output }.read(command, name).guess()
+    }
 
     fn check(expected: Answer, cases: &[(&str, i32, &str)]) {
         for (command, status, output) in cases {
@@ -125,6 +176,31 @@ mod tests {
                 "curl: (22) The requested URL returned error: 404",
             ),
             ("script", 1, "fetching %f"),
+            (
+                "python3",
+                1,
+                "FileNotFoundError: [Errno 2] No such file or directory: '/a/%f'",
+            ),
+            (
+                "python2",
+                1,
+                "IOError: [Errno 2] No such file or directory: '/a/%f'",
+            ),
+            (
+                "node",
+                1,
+                "[Error: ENOENT: no such file or directory, copyfile '/a/%f']",
+            ),
+            (
+                "pgbackrest",
+                1,
+                "WARN: configuration file contains invalid option 'checksum-page-error'",
+            ),
+            (
+                "pgbackrest",
+                1,
+                "P00   WARN: environment contains invalid option 'repo1-fail-fast'",
+            ),
         ];
         check(Answer::Missing, &cases);
     }

@@ -1,13 +1,11 @@
 //! One run of the owner's command.
 
-use super::Args;
-use super::answer::{self, Answer};
+use super::answer::Reply;
 use crate::postgres::shared::tool::{Tool, kill_group};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::process::ExitStatus;
 use tokio::process::Child;
 
 /// How many bytes of the command's output are read.
@@ -23,22 +21,23 @@ pub(super) struct Attempt {
 
 impl Attempt {
     /// Starts the command as PostgreSQL does, but with its messages in English.
-    pub fn start(args: &Args) -> io::Result<Self> {
+    pub fn start(shell: Tool) -> io::Result<Self> {
         let output = File::from(memfd_create("output", MFdFlags::MFD_CLOEXEC)?);
-        let mut shell = Tool::new("/bin/sh", ["-c", args.command.as_str()])
-            .dies_with_us()
-            .command();
+        let mut shell = shell.dies_with_us().command();
         shell.env_remove("LC_ALL").env("LC_MESSAGES", "C");
+        if let Some(locale) = std::env::var_os("LC_ALL").filter(|name| !name.is_empty()) {
+            shell.env("LC_CTYPE", locale);
+        }
         shell.stdout(output.try_clone()?);
         let shell = shell.stderr(output.try_clone()?).spawn()?;
         Ok(Self { shell, output })
     }
 
     /// Waits for the command. Cancel-safe.
-    pub async fn end(&mut self, args: &Args) -> io::Result<(Answer, ExitStatus)> {
+    pub async fn end(&mut self) -> io::Result<Reply> {
         let status = self.shell.wait().await?;
-        let answer = answer::of(&args.command, &args.name, status.code(), &self.output());
-        Ok((answer, status))
+        let output = self.output();
+        Ok(Reply { status, output })
     }
 
     /// What the command has printed so far.

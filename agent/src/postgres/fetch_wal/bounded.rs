@@ -3,7 +3,7 @@
 //! The wrapper sends the file's name in one line, and at the end [`FOUND`] or [`ABSENT`]. The agent responds with [`GO`]
 //! or [`STOP`], and may send [`STOP`] later. Without an agent, the command runs as if there were no wrapper.
 
-use super::answer::Answer;
+use super::answer::{Answer, Reading};
 use super::attempt::Attempt;
 use super::{Args, MISSING};
 use std::io::{self, Write};
@@ -62,25 +62,26 @@ pub(super) async fn fetch(args: &Args, socket: &str) -> io::Result<u8> {
     {
         return Ok(MISSING);
     }
-    let mut attempt = Attempt::start(args)?;
+    let mut attempt = Attempt::start(args.shell())?;
     let ended = tokio::select! {
-        ended = attempt.end(args) => Some(ended?),
+        ended = attempt.end() => Some(ended?),
         () = given_up(&mut agent, socket, &args.name) => None,
     };
     // Neither the server's log nor the agent is needed for the result.
     let _ = io::stderr().write_all(attempt.output().as_bytes());
-    let Some((answer, status)) = ended else {
+    let Some(reply) = ended else {
         return Ok(MISSING);
     };
-    let report = match answer {
-        Answer::Found => Some(FOUND),
-        Answer::Missing => Some(ABSENT),
-        Answer::Error | Answer::Unusable => None,
+    // The report only saves a repeated call, which is not worth a trial.
+    let report = match reply.read(&args.command, &args.name) {
+        Reading::Plain(Answer::Found) => Some(FOUND),
+        Reading::Plain(Answer::Missing) => Some(ABSENT),
+        _ => None,
     };
     if let Some((stream, report)) = agent.as_mut().zip(report) {
         let _ = stream.write_u8(report).await;
     }
-    Ok(for_postgres(status))
+    Ok(for_postgres(reply.status))
 }
 
 /// PostgreSQL treats 1 to 125 alike, and the caller reserves 2.

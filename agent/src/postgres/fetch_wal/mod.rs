@@ -11,11 +11,14 @@ mod attempt;
 mod bounded;
 mod calls;
 mod patient;
+mod trial;
 
-pub(crate) use answer::{Answer, of as answer_of};
+pub(crate) use answer::Answer;
 pub(crate) use calls::serve;
 pub use patient::{failure, patient};
+pub(crate) use trial::{FILE, PATH, Source};
 
+use crate::postgres::shared::tool::Tool;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use tokio::signal::unix::{SignalKind, signal};
@@ -40,10 +43,16 @@ pub struct Args {
     agent: Option<String>,
     /// The name of the file in the archive
     name: String,
-    /// The shell command, with its placeholders expanded
+    /// The shell command, with PostgreSQL's placeholders expanded
     command: String,
     /// Where the command writes the file
     destination: Option<PathBuf>,
+}
+
+impl Args {
+    fn shell(&self) -> Tool {
+        Tool::new("/bin/sh", ["-c", self.command.as_str()])
+    }
 }
 
 /// Fetches one file.

@@ -8,13 +8,14 @@
 
 use super::archive;
 use crate::clock;
-use crate::postgres::fetch_wal::{Answer, answer_of};
+use crate::postgres::fetch_wal::{Answer, FILE, PATH, Source};
 use crate::postgres::observe::waits;
-use crate::postgres::pgdata::history;
-use crate::postgres::shared::{JobCx, JobError, tool};
+use crate::postgres::pgdata::{history, wal_end};
+use crate::postgres::shared::{JobCx, JobError};
 use proto::archive_wait::Need;
 use proto::core::judge::history::UNCHECKED_TIMELINES;
 use proto::wal::Timeline;
+use std::path::Path;
 
 /// Returns the number that the new timeline must exceed. Ends the job if the HA rules must reserve another.
 pub(super) async fn check(job: &JobCx, mut above: Timeline) -> Result<Timeline, JobError> {
@@ -61,28 +62,22 @@ async fn ask(job: &JobCx, restore: &str, name: &str) -> Result<Answer, JobError>
     if limit.is_zero() {
         return Ok(Answer::Error);
     }
-    let script = archive::script(&dir, restore, archive::LOOK, name).limit(limit);
+    let source = Source::new(
+        archive::script(&dir, restore, PATH, FILE),
+        archive::LOOK.into(),
+    );
+    let witnesses = job.blocking(move || Ok(witnesses(&dir))).await?;
     // PostgreSQL's own request began earlier. Once that has stalled, the promotion must not wait a second time.
     let stalled = async {
         let mut states = state.subscribe();
         let _ = states.wait_for(|state| state.is_quiet(clock::now())).await;
     };
-    let ran = tokio::select! {
-        ran = tool::run_until(script.env("LC_ALL", "C"), &job.cancel) => ran.ok(),
-        () = stalled => None,
+    let answer = tokio::select! {
+        answer = source.has(name, &witnesses, limit) => answer.unwrap_or(Answer::Error),
+        () = stalled => Answer::Error,
+        () = job.cancel.cancelled() => Answer::Error,
     };
-    let file = dir.join(archive::LOOK);
-    let fetched = move || Ok(std::fs::remove_file(file).is_ok());
-    let has_file = job.blocking(fetched).await?;
     job.check()?;
-    let answer = ran.map_or(Answer::Error, |output| {
-        let said = [output.stdout, output.stderr].join(&b'\n');
-        let said = String::from_utf8_lossy(&said);
-        match answer_of(restore, name, output.status.code(), &said) {
-            Answer::Found if !has_file => Answer::Missing,
-            answer => answer,
-        }
-    });
     state.send_modify(|state| match answer {
         Answer::Found => {}
         Answer::Missing => state.note_missing(name, false, clock::now()),
@@ -91,4 +86,14 @@ async fn ask(job: &JobCx, restore: &str, name: &str) -> Result<Answer, JobError>
         }
     });
     Ok(answer)
+}
+
+/// Files that the archive probably has: the newest history file and the oldest segment. Does blocking I/O.
+fn witnesses(dir: &Path) -> Vec<String> {
+    let newest = history::newest(dir).map(|(file, _)| history::name(file.timeline));
+    let segments = wal_end::segments(&dir.join("pg_wal")).unwrap_or_default();
+    newest
+        .into_iter()
+        .chain(segments.into_iter().min())
+        .collect()
 }

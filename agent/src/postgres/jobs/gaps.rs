@@ -5,8 +5,8 @@
 //! ([`history::occupy`]); the restore would then end before that failover, without an error. PostgreSQL archives only
 //! files that it has made itself, so the agent of the primary archives a file for each number that was skipped.
 //!
-//! The agent archives these files only after the history of the primary's own timeline is in the
-//! archive: if a skipped number were the highest in the archive, no restore would work.
+//! If that search ended on a skipped number, no restore would work and no standby would start. So the agent archives
+//! these files only after the history of the primary's own timeline, and the highest first.
 
 use super::archive;
 use crate::postgres::conf::limited;
@@ -90,7 +90,7 @@ async fn attempt(ctx: &PgContext, tries: u32) -> Result<bool, String> {
     let Some(gaps) = gaps else {
         return Ok(false);
     };
-    for number in gaps {
+    for number in gaps.into_iter().rev() {
         if !is_there(&dir, &archive, number).await? && !store(&dir, &archive, number, tries).await?
         {
             return Ok(false);

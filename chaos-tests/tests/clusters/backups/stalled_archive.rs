@@ -295,3 +295,86 @@ fn a_standby_waits_for_a_slow_archive_that_is_its_only_source() {
         scene.finish().await
     });
 }
+
+/// What `shutil.copy` prints.
+const IN_PYTHON: &str = "test -e $a/$f || { echo \"FileNotFoundError: [Errno 2] No such file or directory: '$a/$f'\"; exit 1; }";
+
+/// No list of words has this message, and its status is unusual.
+const IN_GERMAN: &str =
+    "test -e $a/$f || { echo \"$(date +%T.%N) FATAL [$$] $f gibt es nicht\"; exit 3; }";
+
+/// The archive supplies its files, but does not say that it lacks one.
+const DENIES_THE_REST: &str =
+    "test -e $a/$f || { echo 'ERROR: [039]: HTTP request failed with 403'; exit 39; }";
+
+/// Sets a fault, and waits until the members have forgotten what the archive has answered before.
+async fn set_for_long(scene: &Fixture, fault: &str) -> Result<()> {
+    set(scene, fault)?;
+    tokio::time::sleep(std::time::Duration::from_secs(11)).await;
+    archive_segment(scene.member(0)?).await
+}
+
+/// The leader changes twice, and each former one rejoins.
+fn changes_leader_twice(fault: &str, event: Event, skips: bool) {
+    scene(3, with_archive(json!("quorum")), async |scene| {
+        set_for_long(&scene, fault).await?;
+        for _ in 0..2 {
+            let now = scene.cluster.steady(REST, SETTLE_LIMIT).await?;
+            let leader = scene.member(now.leader)?;
+            if let Event::Switchover = event {
+                scene.cluster.ctl_ok(&["switchover", "--force"]).await?;
+                scene.writes_on(&now.replicas).await?;
+            } else {
+                leader.lose()?;
+                scene.writes_on(&now.replicas).await?;
+                leader.start()?;
+            }
+        }
+        let timeline = scene.cluster.steady(REST, SETTLE_LIMIT).await?.timeline;
+        ensure!(
+            if skips { timeline > 20 } else { timeline < 10 },
+            "timeline {timeline}"
+        );
+        scene.finish().await
+    });
+}
+
+#[test]
+fn no_number_is_skipped_for_a_command_in_python() {
+    changes_leader_twice(IN_PYTHON, Event::Switchover, false);
+}
+
+#[test]
+fn no_number_is_skipped_for_a_command_with_unknown_words() {
+    changes_leader_twice(IN_GERMAN, Event::LeaderIsKilled, false);
+}
+
+#[test]
+fn killed_leaders_rejoin_after_numbers_were_skipped() {
+    changes_leader_twice(DENIES_THE_REST, Event::LeaderIsKilled, true);
+}
+
+#[test]
+fn demoted_leaders_rejoin_after_numbers_were_skipped() {
+    changes_leader_twice(DENIES_THE_REST, Event::Switchover, true);
+}
+
+#[test]
+fn members_rejoin_while_only_some_skipped_numbers_are_archived() {
+    scene(3, with_archive(json!("quorum")), async |scene| {
+        set_for_long(&scene, DENIES_THE_REST).await?;
+        // The archive neither accepts nor supplies this file.
+        std::fs::create_dir(archive(&scene)?.join("00000007.history"))?;
+        scene.member(2)?.stop_agent()?;
+        scene.cluster.steady(REST, SETTLE_LIMIT).await?;
+        scene.cluster.ctl_ok(&["switchover", "--force"]).await?;
+        scene.writes_on(&[1]).await?;
+        let refused = "archive_command failed for 00000007.history";
+        scene.member(1)?.logs(refused).await?;
+        scene.member(2)?.start()?;
+        scene.member(2)?.check_until("/replica", 200).await?;
+        let log = scene.member(2)?.log_since(0);
+        ensure!(!log.contains("requested timeline"), "a start has failed");
+        scene.finish().await
+    });
+}
