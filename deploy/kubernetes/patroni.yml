@@ -30,7 +30,7 @@ bootstrap:                          # read once, at the first start after `prepa
       - hostssl all all all scram-sha-256
   initdb: [{encoding: UTF8}, {locale: C.UTF-8}, data-checksums]
   # For a warm cache after a switchover; create both in your own databases, too.
-  post_bootstrap: sh -c 'psql -X -c "CREATE EXTENSION pg_buffercache; CREATE EXTENSION pg_prewarm" "$0"'
+  post_bootstrap: sh -c 'psql -X -c "CREATE EXTENSION IF NOT EXISTS pg_buffercache; CREATE EXTENSION IF NOT EXISTS pg_prewarm" "$0"'
 
 postgresql:
   listen: 0.0.0.0:5432

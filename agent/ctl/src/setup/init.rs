@@ -200,8 +200,8 @@ impl<'a> Cluster<'a> {
             "bootstrap": {
                 "dcs": self.dynamic(),
                 "initdb": [{"encoding": "UTF8"}, {"locale": "C.UTF-8"}, "data-checksums"],
-                "post_bootstrap": "sh -c 'psql -X -c \"CREATE EXTENSION pg_buffercache; CREATE EXTENSION pg_prewarm; \
-                    CREATE EXTENSION pg_stat_statements\" \"$0\"'",
+                "post_bootstrap": "sh -c 'psql -X -c \"CREATE EXTENSION IF NOT EXISTS pg_buffercache; \
+                    CREATE EXTENSION IF NOT EXISTS pg_prewarm; CREATE EXTENSION IF NOT EXISTS pg_stat_statements\" \"$0\"'",
             },
             "postgresql": {
                 "listen": postgres, "connect_address": format!("{address}:5432"),

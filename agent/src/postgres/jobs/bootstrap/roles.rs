@@ -15,6 +15,10 @@ use tokio_postgres::Client;
 /// A failed bootstrap is not repeated, so one slow login on a busy machine must not fail it.
 const LOGIN_ATTEMPTS: usize = 10;
 
+/// No standby exists yet, and restored data may have been frozen for a move.
+const SCRIPT_OPTIONS: &str =
+    "-c synchronous_commit=local -c statement_timeout=0 -c default_transaction_read_only=off";
+
 /// Creates the roles and runs `post_bootstrap`, in the same order as Patroni. After a custom method, the real access
 /// rules are in force before the script runs, which may take hours.
 pub(super) async fn after_start(
@@ -44,7 +48,7 @@ pub(super) async fn after_start(
     let unmarked = dir.clone();
     job.blocking(move || pgdata::clear_unfinished(&unmarked))
         .await?;
-    post_bootstrap(job, words).await?;
+    post_bootstrap(job, &repeatable(words)).await?;
     job.blocking(move || pgdata::mark_unfinished(&dir, &what))
         .await?;
     standby_roles(&client, pg).await
@@ -128,6 +132,22 @@ async fn role(
     client.batch_execute(&sql).await
 }
 
+/// The scripts in the files of `gardenctl join` and of the manifests for Kubernetes, as version 0.6.0 has written them.
+const FORMER_SCRIPTS: [&str; 2] = [
+    r#"psql -X -c "CREATE EXTENSION pg_buffercache; CREATE EXTENSION pg_prewarm; CREATE EXTENSION pg_stat_statements" "$0""#,
+    r#"psql -X -c "CREATE EXTENSION pg_buffercache; CREATE EXTENSION pg_prewarm" "$0""#,
+];
+
+/// Lets [`FORMER_SCRIPTS`] succeed on restored data, which has these extensions. The owner's own script runs as it is,
+/// and must succeed, because it may change passwords or mask data.
+fn repeatable(words: &[String]) -> Vec<String> {
+    let repaired = |word: &String| match FORMER_SCRIPTS.contains(&word.as_str()) {
+        true => word.replace("CREATE EXTENSION", "CREATE EXTENSION IF NOT EXISTS"),
+        false => word.clone(),
+    };
+    words.iter().map(repaired).collect()
+}
+
 async fn post_bootstrap(job: &JobCx, words: &[String]) -> Result<(), JobError> {
     job.phase("post_bootstrap").await;
     let Some(tool) = Tool::from_words(words) else {
@@ -139,10 +159,7 @@ async fn post_bootstrap(job: &JobCx, words: &[String]) -> Result<(), JobError> {
     let tool = tool
         .arg(conninfo)
         .envs(connect::environment(&config.postgresql, Role::Superuser))
-        .env(
-            "PGOPTIONS",
-            format!("{options} -c synchronous_commit=local -c statement_timeout=0"),
-        );
+        .env("PGOPTIONS", format!("{options} {SCRIPT_OPTIONS}"));
     job.tool(tool.told()).await?;
     Ok(())
 }

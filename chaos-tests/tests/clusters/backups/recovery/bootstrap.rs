@@ -5,6 +5,7 @@ use anyhow::{Result, ensure};
 use chaos_tests::procedures::{shell, whole};
 use chaos_tests::{Cluster, cluster_test, store};
 use serde_json::{Value, json};
+use std::path::Path;
 
 /// Loses everything but the repository, and starts the agents with this `bootstrap` section.
 async fn begin_again(cluster: &Cluster, bootstrap: Value) -> Result<()> {
@@ -91,6 +92,83 @@ fn a_custom_method_does_not_take_an_error_of_the_archive_for_its_end() {
             "no error was injected"
         );
         ensure!(rows == "1,2", "the new primary has only {rows}");
+        Ok(())
+    });
+}
+
+/// The `post_bootstrap` in the first bundle below this directory.
+fn post_bootstrap(dir: &Path) -> Result<Value> {
+    let mut bundle: Value = serde_json::from_slice(&std::fs::read(dir.join("node1.bundle"))?)?;
+    Ok(bundle["config"]["bootstrap"]["post_bootstrap"].take())
+}
+
+#[test]
+fn the_file_of_a_joined_host_restores_a_cluster_that_such_a_file_has_made() {
+    cluster_test("bootstrap_joined", async {
+        let cluster = start(Setup::Agents, 1).await?;
+        let today = cluster.dir().join("ctl/garden");
+        let init = ["init", "node1=192.0.2.1", "--backup", "none"];
+        cluster.ctl_ok(&init).await?;
+        let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("../agent/tests/offline/stored");
+        let leader = whole(&cluster).await?;
+        order(leader, 1).await?;
+        leader.sql("CREATE EXTENSION pg_buffercache; CREATE EXTENSION pg_prewarm; CREATE EXTENSION pg_stat_statements").await?;
+        // As during a move to another server.
+        let frozen = "ALTER DATABASE postgres SET default_transaction_read_only = on";
+        leader.sql(frozen).await?;
+        archive(leader).await?;
+        let (program, data) = (pgbackrest(&cluster), leader.data_dir());
+        let command = format!("{program} --pg1-path={} restore", data.display());
+        let own =
+            json!({"command": command, "no_params": true, "keep_existing_recovery_conf": true});
+        let released = stored.join("94ee1563/init");
+        for (method, dir) in [
+            ("backup", &released),
+            ("backup", &today),
+            ("own", &released),
+        ] {
+            let bootstrap =
+                json!({"method": method, "own": own, "post_bootstrap": post_bootstrap(dir)?});
+            begin_again(&cluster, bootstrap).await?;
+            whole(&cluster).await?.sql_until(ROWS, "1").await?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_command_in_any_language_tells_a_missing_file_from_an_error() {
+    cluster_test("bootstrap_words", async {
+        let cluster = start(Setup::Owner, 1).await?;
+        let leader = whole(&cluster).await?;
+        order(leader, 1).await?;
+        archive(leader).await?;
+        order(leader, 2).await?;
+        let last = archive(leader).await?;
+        let (program, data) = (pgbackrest(&cluster), leader.data_dir());
+        let command = format!(
+            "{program} --pg1-path={} restore && rm {0}/postgresql.auto.conf",
+            data.display()
+        );
+        let script = leader.dir.join("get");
+        for absent in [
+            "echo \"FileNotFoundError: [Errno 2] No such file or directory: '/a/$1'\"; exit 1",
+            "echo \"$(date +%T.%N) FATAL [$$] $1 gibt es nicht\"; exit 3",
+        ] {
+            // PostgreSQL itself gets over a single error.
+            let text = format!(
+                "test $1 = {last} && echo >>calls && test $(wc -l <calls) -le 4 && echo 'Zugriff verweigert' && exit 1\n\
+                 {program} --pg1-path=$PWD archive-get $1 $2 >/dev/null || {{ {absent}; }}\n"
+            );
+            std::fs::write(&script, text)?;
+            let get = format!("sh {} %f %p", script.display());
+            let own = json!({"command": format!("sh -c '{command}'"), "no_params": true, "recovery_conf": {"restore_command": get}});
+            // The new cluster must not add its timeline to the archive.
+            leader.edit(&json!({"postgresql": {"parameters": {"archive_command": "true"}}}))?;
+            begin_again(&cluster, json!({"method": "own", "own": own})).await?;
+            let rows = whole(&cluster).await?.sql(ROWS).await?;
+            ensure!(rows == "1,2", "{absent}: {rows}");
+        }
         Ok(())
     });
 }
