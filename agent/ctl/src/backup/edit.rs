@@ -115,6 +115,13 @@ pub async fn after_promotion(session: &Session, cluster: &Cluster) {
         else {
             return;
         };
+        if let (Access::Reads { owner }, None) = (&state.access, &state.error) {
+            return note(&format!(
+                "the repository still belongs to the other site, named {owner}. This site makes no backups, and keeps its \
+                 WAL on its own disks until you decide. If it replaces the other site, run `gardenctl backup take-over` \
+                 now. After a rehearsal, run `gardenctl demote-cluster`"
+            ));
+        }
         if let Some(obstacle) = findings::obstacle(name, state) {
             return note(&obstacle.text());
         }

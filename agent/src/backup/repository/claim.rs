@@ -3,6 +3,7 @@
 
 use super::copy::path_option;
 use super::{Repository, blocking, notes, read};
+use crate::postgres::pgdata::unarchived::Unarchived;
 use crate::postgres::pgdata::{controldata, history};
 use crate::postgres::{PgContext, connect};
 use anyhow::{Context, Result, anyhow, bail};
@@ -13,11 +14,12 @@ use garden_backup::ownership::{
 };
 use garden_client::etcd::EtcdClient;
 use garden_config::layout::BACKUP_TOKEN_FILE;
+use proto::archive::{Ledger, WalFile};
 use proto::dcs::txn::TxnOutcome;
 use proto::dcs::{ClusterView, Compare, Key, Op, Txn};
 use proto::ids::SystemId;
 use proto::time::WallTime;
-use proto::wal::{Timeline, TimelineHistory};
+use proto::wal::{Lsn, Timeline, TimelineHistory};
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
@@ -119,7 +121,7 @@ impl Round<'_> {
             match next(&facts) {
                 Step::Read(what) => self.read(what, &mut facts).await?,
                 Step::Change(change) => {
-                    self.change(change).await?;
+                    self.change(change, &facts).await?;
                     facts.changes += 1;
                 }
                 Step::Done(access) => return Ok(access),
@@ -153,7 +155,7 @@ impl Round<'_> {
         Ok(())
     }
 
-    async fn change(&self, change: Change) -> Result<()> {
+    async fn change(&self, change: Change, facts: &Facts) -> Result<()> {
         let location = &self.repository.location;
         match change {
             Change::PutClaim { expected, text } => self.put_claim(expected, &text).await?,
@@ -169,6 +171,14 @@ impl Round<'_> {
             Change::UpgradeStanza => self.call(&["stanza-upgrade", "--no-online"]).await?,
             Change::PushHistory(timeline) => {
                 self.push_if_present(&history::name(timeline)).await?;
+            }
+            Change::OweAfter(last) => {
+                let primary = facts.primaries.last().context("the primary is not read")?;
+                if let Err(error) = self.owe_after(last, primary.clone()).await {
+                    tracing::warn!(
+                        "cannot keep the WAL that the former writer has not archived: {error:#}"
+                    );
+                }
             }
             Change::PutRecord(record) => {
                 let text = serde_json::to_string(&record)?;
@@ -243,6 +253,9 @@ impl Round<'_> {
             claim: value(Key::BackupToken).cloned(),
             system: value(Key::Initialize).and_then(|text| SystemId::parse(text)),
             timeline: primary.and_then(|leader| leader.timeline),
+            leads: view
+                .leader_name()
+                .is_some_and(|name| name.as_str() == self.ctx.config().name),
         })
     }
 
@@ -256,6 +269,34 @@ impl Round<'_> {
             Some((timeline, WallTime(seconds.saturating_mul(1000))))
         };
         blocking(move || Ok(timelines.into_iter().filter_map(written).collect())).await
+    }
+
+    async fn owe_after(&self, last: WalFile, primary: Primary) -> Result<()> {
+        // Only this mode has a ledger, and only the gate keeps a reader's files from the archive.
+        let archives = "SELECT CASE pg_catalog.current_setting('archive_mode') \
+            WHEN 'on' THEN pg_catalog.current_setting('archive_command') ELSE '' END";
+        if !super::is_gate(&query(self.ctx, archives).await?) {
+            return Ok(());
+        }
+        let files = Unarchived::of(&self.ctx.data_dir());
+        let mut ledger = Ledger::new(primary.system, primary.segment_bytes);
+        let current = ledger.parse(&primary.segment).and_then(|file| file.segment);
+        let writes =
+            Lsn(current.context("the position is not understood")? * primary.segment_bytes);
+        blocking(move || {
+            files.record(&mut ledger, &primary.history, Some(writes))?;
+            // The members know better what they have archived of their own timelines.
+            if !ledger.tracks(last.timeline) {
+                let history = WalFile {
+                    segment: None,
+                    ..last
+                };
+                ledger.settle(history, last);
+                files.record(&mut ledger, &primary.history, Some(writes))?;
+            }
+            Ok(())
+        })
+        .await
     }
 
     async fn put_claim(&self, expected: Option<String>, text: &str) -> Result<()> {

@@ -3,6 +3,7 @@
 use super::{Dropped, Note, OwnerRecord, Primary};
 use crate::Access;
 use crate::catalog::{ArchivedTimeline, Catalog};
+use proto::archive::WalFile;
 use proto::ids::SystemId;
 use proto::time::WallTime;
 use proto::wal::Timeline;
@@ -50,6 +51,8 @@ pub struct Keys {
     pub system: Option<SystemId>,
     /// The leader's timeline, if the leader is a primary.
     pub timeline: Option<Timeline>,
+    /// This member is the leader.
+    pub leads: bool,
 }
 
 /// All that a round has found out. Each [`Read`] adds to the field that it names, and nothing is ever replaced.
@@ -168,6 +171,9 @@ pub enum Change {
     UpgradeStanza,
     /// Archive the history file of this timeline, if `pg_wal` has it.
     PushHistory(Timeline),
+    /// Tell the member's [`proto::archive::Ledger`] that the archive ends with this segment. The members then keep the
+    /// later ones, and archive them when the gate opens. A failure does not matter.
+    OweAfter(WalFile),
     /// Replace the repository's record.
     PutRecord(OwnerRecord),
     /// Wait for [`super::gate::PERMIT`], so that the former writer begins no further file.

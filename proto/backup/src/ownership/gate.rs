@@ -2,9 +2,11 @@
 //!
 //! The gate reads the repository's record before each file, or shortly before. So a former writer stops by the end of a
 //! take-over, and a directory that is not mounted gets nothing. A file is given up only if the agent has confirmed that
-//! another cluster writes, if the server is a standby cluster's or a copy in another directory, or above `wal_limit`.
+//! another cluster has taken over, if the server is a standby cluster's or a copy in another directory, or above
+//! `wal_limit`.
 //!
-//! The worst case: a file that is in transit during a take-over still arrives, on the former writer's timeline.
+//! The worst cases: a file that is in transit during a take-over still arrives, on the former writer's timeline. And a
+//! member that has not reached etcd since its site was promoted or demoted acts on the site's former role.
 
 use super::{Note, OwnerRecord, Standing};
 use std::fmt;
@@ -92,6 +94,8 @@ pub enum Doubt {
     Elsewhere,
     /// The record and the note do not agree on a writer.
     Unconfirmed,
+    /// Another cluster writes, and this one may yet take over.
+    Undecided,
 }
 
 impl fmt::Display for Doubt {
@@ -100,6 +104,7 @@ impl fmt::Display for Doubt {
             Self::NoNote => "the agent has not confirmed the repository yet: see `gardenctl backup list`",
             Self::Elsewhere => "the repository is not the one that the cluster writes to. Is it mounted, and shared?",
             Self::Unconfirmed => "this cluster is not confirmed as the repository's writer: see `gardenctl backup list`",
+            Self::Undecided => "another cluster writes to the repository, so this one keeps its WAL until it takes over or gets another repository: see `gardenctl backup list`",
         })
     }
 }
@@ -135,14 +140,15 @@ fn verdict(offer: &Offer) -> Result<Verdict, Read> {
     }
     let record = offer.record.as_ref().ok_or(Read::Record)?.as_ref();
     let owner = record.map_or("", |record| &record.token);
+    let is_reader = note.claim.reads.as_deref() == Some(owner);
+    let reader = || offer.reader.as_ref().ok_or(Read::Reader);
     Ok(match note.claim.standing(&offer.scope, record, false) {
         Standing::Owner if note.claim.repository.is_some() => Verdict::Store {
             grants_permit: true,
         },
         Standing::Reader if is_relayed => Verdict::Discard,
-        _ if offer.reader.as_ref().ok_or(Read::Reader)?.as_deref() == Some(owner) => {
-            Verdict::Discard
-        }
+        _ if is_reader && note.claim.keeps_wal => Verdict::Keep(Doubt::Undecided),
+        _ if is_reader && reader()?.as_deref() == Some(owner) => Verdict::Discard,
         Standing::Elsewhere => Verdict::Keep(Doubt::Elsewhere),
         _ => Verdict::Keep(Doubt::Unconfirmed),
     })

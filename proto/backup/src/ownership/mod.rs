@@ -5,8 +5,12 @@
 //!
 //! [`next`] chooses each step of a member's round, and [`gate::next`] decides what becomes of a WAL file.
 //!
-//! The worst case: a snapshot of a member's whole machine has the token. If it is started with the same `scope` and
-//! another etcd, it looks like the cluster after the loss of etcd's keys, and writes.
+//! A promoted site and a cluster from a backup may be a rehearsal, or may replace the writer. Only the operator knows,
+//! so they neither write nor give up WAL: see [`Claim::keeps_wal`].
+//!
+//! The worst cases: such a cluster fills its disk if nobody heeds the warnings. And a snapshot of a member's whole
+//! machine has the token. If it is started with the same `scope` and another etcd, it looks like the cluster after the
+//! loss of etcd's keys, and writes.
 
 mod facts;
 pub mod gate;
@@ -17,6 +21,7 @@ pub use round::next;
 
 use super::catalog::Catalog;
 use super::listing::ArchivedTimeline;
+use proto::archive::{Ledger, WalFile};
 use proto::ids::SystemId;
 use proto::time::WallTime;
 use proto::wal::{Lsn, Timeline, TimelineHistory};
@@ -61,12 +66,17 @@ pub struct Claim {
     pub repository: Option<String>,
     /// The settings with which the leader has last found the repository. Each member with the same ones must find it, too.
     pub place: Option<String>,
-    /// When `repository` or `place` has changed last. It always grows, so an etcd from a backup is recognized.
+    /// When `repository` or `place` has changed last. It always grows, also when `keeps_wal` is set, so an etcd from a
+    /// backup is recognized.
     pub changed: WallTime,
     /// The token of the writer, if the leader has found that to be another cluster; empty for a writer without one.
     pub reads: Option<String>,
     /// The token of the site from which `gardenctl switchover-site` has moved the primary to this cluster.
     pub inherits: Option<String>,
+    /// As a reader, the cluster keeps its WAL, because it may yet take over. This lasts until it becomes a writer. So
+    /// only a writer that a take-over has replaced discards WAL, and a reader that has done so in an earlier version.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_wal: bool,
 }
 
 /// The member's copy of `/backup_token`, which outlives etcd's keys.
@@ -129,6 +139,12 @@ impl Claim {
             false => now.max(WallTime(before.changed.0.saturating_add(1))),
         };
         self
+    }
+
+    fn keep_wal(&mut self) {
+        if !std::mem::replace(&mut self.keeps_wal, true) {
+            self.changed.0 = self.changed.0.saturating_add(1);
+        }
     }
 
     /// `has_moved`: the operator has changed the place of the repository, so another one is expected there.
@@ -212,7 +228,18 @@ impl Primary {
         // A copy cannot have more WAL of that timeline than the archive, apart from a partial segment.
         let end = newest.last.as_deref().and_then(|last| self.number(last));
         let is_beyond = end.is_some_and(|end| fork.0 / self.segment_bytes.max(1) > end + 1);
-        is_beyond || followed >= Some(newest.timeline)
+        is_beyond || followed == Some(newest.timeline)
+    }
+
+    /// The archive's last segment, if it is of an earlier timeline of this server, and the segments from there to the
+    /// server's promotion are missing. A site that is lost leaves such a gap, and its standby cluster has those segments.
+    pub fn last_before_gap(&self, catalog: &Catalog) -> Option<WalFile> {
+        let database = catalog.current().filter(|db| db.system == self.system)?;
+        let names = Ledger::new(self.system, self.segment_bytes);
+        let last = names.parse(database.last_segment.as_deref()?)?;
+        self.history.switch_point(last.timeline)?;
+        let promoted = self.history.switches.last()?.switch.0 / names.segment_bytes();
+        (last.segment?.saturating_add(1) < promoted).then_some(last)
     }
 
     fn number(&self, segment: &str) -> Option<u64> {
@@ -252,6 +279,15 @@ impl OwnerRecord {
                 began: successor,
             };
             self.led.insert(known, led);
+        }
+    }
+
+    /// Notes that WAL from before `at` may be missing. A time after `now` comes from a wrong clock, and would hide each
+    /// real one until then.
+    pub fn note_gap(&mut self, at: WallTime, now: WallTime) {
+        if at <= now {
+            let known = self.complete_since.filter(|since| *since <= now);
+            self.complete_since = known.max(Some(at));
         }
     }
 
@@ -327,10 +363,30 @@ mod tests {
         let promoted = primary(2, "1 0/6000000 x");
         assert!(!promoted.continues(&archive, None));
         assert!(promoted.continues(&archive, Some(Timeline(1))));
+        let after_failover = primary(3, "1 0/6000000 x\n2 0/6100000 x");
+        assert!(!after_failover.continues(&archive, Some(Timeline(2))));
         assert!(primary(2, "1 0/9000000 x").continues(&archive, None));
         let with_stray = [archived(1, "", 5), archived(2, "1 0/3000000 x", 4)];
         assert!(primary(1, "").continues(&with_stray, None));
         assert!(!promoted.continues(&with_stray, Some(Timeline(1))));
+    }
+
+    #[test]
+    fn a_time_in_the_future_hides_no_gap() {
+        for (known, dropped, expected) in [
+            (None, 5, Some(5)),
+            (Some(7), 5, Some(7)),
+            (Some(99), 5, Some(5)),
+            (Some(7), 99, Some(7)),
+            (Some(98), 99, Some(98)),
+        ] {
+            let mut record = OwnerRecord {
+                complete_since: known.map(WallTime),
+                ..OwnerRecord::default()
+            };
+            record.note_gap(WallTime(dropped), WallTime(10));
+            assert_eq!(record.complete_since, expected.map(WallTime), "{known:?}");
+        }
     }
 
     #[test]

@@ -7,7 +7,8 @@
 //! first change that has not been made. So each `?` in this file is a point at which the member may be interrupted.
 //!
 //! The worst case: a repository has no compare-and-set. If the former writer updates the record in the moment of a
-//! take-over, the take-over is undone, and is reported so.
+//! take-over, the take-over is undone, and is reported so. If that update takes longer than the take-over, it looks
+//! like a take-over in the other direction.
 
 use super::{
     Change, Claim, Facts, Note, OwnerRecord, Primary, Read, Refusal, Standing, Step, Task,
@@ -81,9 +82,14 @@ impl<'a> Round<'a> {
                 shared = Claim {
                     reads: shared.reads.or(reads),
                     inherits: shared.inherits,
+                    keeps_wal: shared.keeps_wal || note.claim.keeps_wal,
                     ..note.claim.clone()
                 };
             }
+        }
+        // This is stored beforehand, because a promotion may be any change of the configuration.
+        if facts.settings.is_standby_cluster && keys.leads {
+            shared.keep_wal();
         }
         (note.scope, note.system) = (scope, system.or(note.system));
         let mut round = Self {
@@ -176,8 +182,8 @@ impl<'a> Round<'a> {
 
     fn follow(&mut self) -> Or<Access> {
         let settings = &self.facts.settings;
-        let timeline = self.facts.keys.as_ref().and_then(|keys| keys.timeline);
-        let followed = timeline.filter(|_| !settings.is_standby_cluster);
+        let keys = need(self.facts.keys.as_ref(), Read::Keys)?;
+        let followed = keys.timeline.filter(|_| !settings.is_standby_cluster);
         self.note.followed = followed.or(self.note.followed);
         let claim = self.note.claim.clone();
         self.store(claim.clone())?;
@@ -197,6 +203,11 @@ impl<'a> Round<'a> {
             (Standing::Reader, Some(record))
                 if settings.is_standby_cluster || claim.reads.is_some() =>
             {
+                // After its promotion, the site must not take an unmounted directory for a new repository.
+                if keys.leads && claim.reads.is_none() {
+                    let reads = Some(record.token.clone());
+                    self.store(Claim { reads, ..claim })?;
+                }
                 Ok(Access::Reads {
                     owner: record.scope.clone(),
                 })
@@ -214,16 +225,24 @@ impl<'a> Round<'a> {
         Ok(Access::Writes)
     }
 
-    fn reads(&mut self, record: Option<&OwnerRecord>) -> Or<Access> {
+    fn reads(&mut self, primary: &Primary, record: Option<&OwnerRecord>) -> Or<Access> {
         let (token, owner) =
             record.map_or(("", UNNAMED), |record| (&*record.token, &*record.scope));
         let mut claim = self.note.claim.clone();
-        let is_new = claim.reads.as_deref() != Some(token);
-        (claim.inherits, claim.reads) = (None, Some(token.to_owned()));
+        let before = claim.reads.replace(token.to_owned());
+        claim.inherits = None;
         claim
             .repository
             .take_if(|id| record.is_none_or(|record| record.id != *id));
-        self.store(self.found_here(claim)?)?;
+        claim = self.found_here(claim)?;
+        if before.is_none() && claim.repository.is_none() {
+            claim.keep_wal();
+        }
+        let (is_new, keeps_wal) = (claim != self.note.claim, claim.keeps_wal);
+        self.store(claim)?;
+        if keeps_wal {
+            self.owe_inherited(primary)?;
+        }
         if is_new {
             let owner = owner.to_owned();
             self.change(Change::LogReader { owner })?;
@@ -232,6 +251,11 @@ impl<'a> Round<'a> {
         Ok(Access::Reads {
             owner: owner.to_owned(),
         })
+    }
+
+    fn owe_inherited(&mut self, primary: &Primary) -> Or<()> {
+        let last = primary.last_before_gap(self.catalog()?);
+        last.map_or(Ok(()), |last| self.change(Change::OweAfter(last)))
     }
 
     fn lead(&mut self, asked: bool) -> Or<Access> {
@@ -251,7 +275,7 @@ impl<'a> Round<'a> {
             && !takes_over
             && (catalog.knows(primary.system) || is_known_reader)
         {
-            return self.reads(record);
+            return self.reads(primary, record);
         }
         let fits = match standing {
             Standing::Owner => primary.fits(catalog),
@@ -282,18 +306,21 @@ impl<'a> Round<'a> {
         // The operator's archive_command has gone on meanwhile, and its files must not seem to be ahead of the primary.
         let primary = self.primary()?;
         let is_current = catalog.current().is_none_or(|db| db.system == system);
-        // The standbys of a copy have followed only that copy.
-        let is_copy = self.note.claim.reads.is_some();
-        let followed = self.note.followed.filter(|_| !is_copy);
+        // The standbys of a copy have followed only that copy, and a promoted site may be ahead of the archive.
+        let claim = &self.note.claim;
+        let followed = self.note.followed.filter(|_| claim.reads.is_none());
+        let continues = is_current && !claim.keeps_wal && primary.continues(archive, followed);
         if takes_over {
             self.refuse_collisions(primary, archive, record)?;
-        } else if !(catalog.is_empty() || (is_current && primary.continues(archive, followed))) {
-            return self.reads(None);
+        } else if !(catalog.is_empty() || continues) {
+            return self.reads(primary, None);
         }
         let now = self.now()?;
+        // A clock that is behind must not shorten the time for which the backups are kept.
+        let latest = catalog.backups.iter().fold(now, |at, it| at.max(it.stop));
         let mut record = record.cloned().unwrap_or_else(|| OwnerRecord {
             id: self.facts.new_id.clone(),
-            inherited_days: catalog.days(now),
+            inherited_days: catalog.days(latest),
             ..OwnerRecord::default()
         });
         record.keep_shared(primary);
@@ -305,8 +332,9 @@ impl<'a> Round<'a> {
     fn keep(&mut self, primary: &Primary, before: &OwnerRecord, is_upgraded: bool) -> Or<Access> {
         self.prepare_stanza(primary)?;
         let mut record = before.clone();
-        let dropped = need(self.facts.dropped.as_ref(), Read::Dropped)?.as_ref();
-        record.complete_since = record.complete_since.max(dropped.map(|dropped| dropped.at));
+        if let Some(dropped) = need(self.facts.dropped.as_ref(), Read::Dropped)? {
+            record.note_gap(dropped.at, self.now()?);
+        }
         let claimed = self.note.claim.repository.as_ref();
         if claimed.is_some_and(|id| *id != record.id) {
             // The cluster has archived elsewhere in between.
@@ -333,7 +361,11 @@ impl<'a> Round<'a> {
         record.token = claim.token.get_or_insert_with(new_token).clone();
         record.scope = self.note.scope.clone();
         claim.reads = None;
+        let has_waited = claim.keeps_wal;
         self.store(claim)?;
+        if has_waited || replaces {
+            self.owe_inherited(primary)?;
+        }
         self.prepare_stanza(primary)?;
         // PostgreSQL archives a history file once, and a reader may have discarded it.
         for timeline in primary.timelines() {
@@ -346,6 +378,7 @@ impl<'a> Round<'a> {
         self.put(&record)?;
         if replaces {
             self.change(Change::AwaitPermits)?;
+            self.confirm(&record)?;
         }
         self.change(Change::LogWriter)?;
         self.open_gate(&record, true)
@@ -416,6 +449,10 @@ impl<'a> Round<'a> {
 
     fn put(&mut self, record: &OwnerRecord) -> Or<()> {
         self.change(Change::PutRecord(record.clone()))?;
+        self.confirm(record)
+    }
+
+    fn confirm(&mut self, record: &OwnerRecord) -> Or<()> {
         match self.record()?.0 == Some(record) {
             true => Ok(()),
             false => fail(Refusal::Overtaken),

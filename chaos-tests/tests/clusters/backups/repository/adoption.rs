@@ -1,6 +1,6 @@
 //! Repositories that the operator's own pgBackRest commands have written.
 
-use super::{builder, reads, set};
+use super::{builder, keeps_wal, reads, set};
 use anyhow::{Context, Result, ensure};
 use chaos_tests::backups::{self, archive_all, await_backups, has_wal, state_until};
 use chaos_tests::procedures::{restorable, shell, whole};
@@ -139,7 +139,7 @@ fn a_copy_stays_a_reader_after_a_switchover_and_while_the_directory_is_not_mount
         };
         let state = switch().await?;
         ensure!(state["access"]["reads"].is_object(), "{state}");
-        ensure!(!has_wal(&dir, &archive_all(whole(&copy).await?).await?));
+        ensure!(!has_wal(&dir, &keeps_wal(whole(&copy).await?).await?));
 
         let (member, path) = (original.member(0)?, dir.display());
         shell(

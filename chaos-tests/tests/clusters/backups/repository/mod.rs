@@ -6,6 +6,7 @@ mod mistakes;
 mod moves;
 mod options;
 mod own_settings;
+mod promoted;
 mod quick;
 mod writers;
 

@@ -1,6 +1,6 @@
 //! One cluster writes to a repository, whatever else has the same settings.
 
-use super::{archives, builder, reads, restores, set, writes};
+use super::{archives, builder, keeps_wal, reads, restores, set, writes};
 use anyhow::{Result, ensure};
 use chaos_tests::backups::{
     self, archive_all, await_backups, backed_up, has_wal, new_directory, repository,
@@ -37,7 +37,7 @@ fn a_copy_reads_until_it_takes_over_and_then_the_original_reads() {
         let copy = copy_of(&json!({"repository": dir})).await?;
         let second = whole(&copy).await?;
         second.sql("INSERT INTO orders VALUES (99)").await?;
-        let segment = archive_all(second).await?;
+        let segment = keeps_wal(second).await?;
         let history = format!("{}.history", &segment[..8]);
         ensure!(!has_wal(&dir, &segment) && !has_wal(&dir, &history));
         first.sql("INSERT INTO orders VALUES (2)").await?;
@@ -45,7 +45,7 @@ fn a_copy_reads_until_it_takes_over_and_then_the_original_reads() {
 
         copy.ctl_ok(&["backup", "take-over", "--force"]).await?;
         archives(second, &dir).await?;
-        ensure!(has_wal(&dir, &history));
+        ensure!(has_wal(&dir, &history) && has_wal(&dir, &segment));
         let late = archive_all(first).await?;
         ensure!(
             !has_wal(&dir, &late),
@@ -65,6 +65,9 @@ fn a_take_over_with_the_number_of_another_timeline_is_refused() {
         whole(&original).await?.sql(ORDERS).await?;
         archives(whole(&original).await?, &dir).await?;
         let copy = copy_of(&json!({"repository": dir})).await?;
+        // The agent claims again when it notices the waiting WAL, which replaces the error of a take-over.
+        let has_noticed = |state: &Value| state["archiving_fails_since"].is_number();
+        backups::state_until(whole(&copy).await?, "waiting WAL", has_noticed).await?;
         original.ctl_ok(&["switchover", "--force"]).await?;
         archives(whole(&original).await?, &dir).await?;
         let (status, printed) = copy.ctl(&["backup", "take-over", "--force"]).await?;
@@ -89,7 +92,7 @@ fn a_repository_without_a_record_goes_to_its_cluster_and_not_to_a_copy() {
         whole(&original).await?.sql(ORDERS).await?;
         archives(whole(&original).await?, &dir).await?;
         let copy = copy_of(&backup).await?;
-        ensure!(!has_wal(&dir, &archive_all(whole(&copy).await?).await?));
+        ensure!(!has_wal(&dir, &keeps_wal(whole(&copy).await?).await?));
 
         // The standby changes first, and is promoted before any leader has claimed the repository.
         let settings = json!({
