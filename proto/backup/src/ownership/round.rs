@@ -69,7 +69,8 @@ impl<'a> Round<'a> {
             note.followed = None;
         }
         let reads = note.claim.reads.clone().filter(|_| keys.claim.is_none());
-        let is_lost = shared.token.is_none() && (note.claim.token.is_some() || reads.is_some());
+        let was_reader = reads.is_some() || (keys.claim.is_none() && note.claim.keeps_wal);
+        let is_lost = shared.token.is_none() && (note.claim.token.is_some() || was_reader);
         let is_outdated = shared.token.is_some()
             && shared.token == note.claim.token
             && shared.changed < note.claim.changed;

@@ -65,6 +65,8 @@ struct Past {
     informed: [WallTime; MEMBERS],
     /// The last file that the cluster had when it was last a standby cluster.
     last_replicated: String,
+    /// An operator has asked for a take-over at some time.
+    was_asked: bool,
     /// A restore may find a gap, because the cluster has discarded WAL.
     has_discarded: bool,
 }
@@ -79,7 +81,7 @@ pub struct Trial {
     held_since: WallTime,
     /// From this time on, only the cluster in the record may begin to archive a file.
     exclusive_from: WallTime,
-    /// A take-over was undone, or both clusters have claimed an empty repository.
+    /// A take-over was undone, or a record was written to a repository that only seemed to be empty.
     pub has_raced: bool,
 }
 
@@ -132,6 +134,10 @@ impl Trial {
     pub fn holder(&self) -> Option<usize> {
         let mut clusters = self.clusters.iter();
         clusters.position(|cluster| cluster.is_named_in(&self.share))
+    }
+
+    fn id(&self) -> Option<String> {
+        self.share.record.as_ref().map(|record| record.id.clone())
     }
 
     /// An event that is impossible at present does nothing.
@@ -210,8 +216,11 @@ impl Trial {
         }
         let member = self.clusters[c].members[m].clone();
         let (facts, before) = (member.round.as_ref().expect("a round"), self.holder());
+        let id = self.id();
         let outcome = self.clusters[c].step(m, &mut self.share, self.now);
         let is_asked = facts.task == Task::TakeOver;
+        self.past[c].was_asked |= is_asked;
+        self.has_raced |= id.is_some() && id != self.id();
         match &outcome {
             Outcome::Sleeps => self.now.0 += 1000,
             Outcome::Changed(Change::WriteNote(_)) => {
@@ -220,8 +229,7 @@ impl Trial {
             }
             Outcome::Changed(Change::PutClaim { .. }) => {
                 let claim = self.clusters[c].parsed_claim();
-                let id = self.share.record.as_ref().map(|record| &record.id);
-                let writes = id.is_some() && claim.repository.as_ref() == id;
+                let writes = id.is_some() && claim.repository == id;
                 self.past[c].has_settled = writes || claim.reads.is_some();
             }
             Outcome::Changed(Change::PutRecord(_)) if member.is_unmounted => {
@@ -271,8 +279,8 @@ impl Trial {
         let was_own = found.is_some_and(|token| token.starts_with(self.clusters[c].name));
         let was_empty = found.is_none() && facts.catalog.as_ref().is_some_and(|it| it.is_empty());
         self.has_raced |= before.is_some();
-        // The original has written what has no record, and a standby cluster of it is never mistaken for it.
-        let is_original = found.is_none() && c == 0;
+        // Without a record, the archive shows who has written it. An interrupted take-over has left a history file.
+        let is_original = found.is_none() && (c == 0 || self.past[c].was_asked);
         require(
             was_own || was_empty || is_original,
             "a cluster became the writer unasked",
@@ -299,7 +307,7 @@ impl Trial {
                 // The gate knows the cluster's role only from the member's note.
                 if past.informed[m] < passed.began {
                     // The other site has all WAL of a standby cluster that has never opened its gate.
-                    let note = cluster.members[m].note.as_ref();
+                    let note = passed.note.as_ref();
                     let has_opened = note.is_some_and(|note| note.claim.repository.is_some());
                     let is_writer = holds && self.held_since <= passed.began;
                     let is_spare = cluster.is_standby_cluster && !has_opened;
@@ -364,14 +372,14 @@ impl Trial {
             !writes[1 - c],
             "a cluster that the record does not name claims to write",
         )?;
-        // A cluster that has begun again in an unmounted directory, or has lost its token, needs a take-over.
+        // A cluster that has begun again in an unmounted directory, or has lost its token or a race, needs a take-over.
         let (cluster, past) = (&self.clusters[c], &self.past[c]);
-        if has_strayed || past.has_forgotten || cluster.is_standby_cluster {
+        if has_strayed || past.has_forgotten || self.has_raced || cluster.is_standby_cluster {
             return Ok(false);
         }
         require(writes[c], "the cluster in the record does not write")?;
         // Both clusters may have begun a timeline with the same number during a take-over.
-        if has_collided || past.has_discarded || self.has_raced {
+        if has_collided || past.has_discarded {
             return Ok(false);
         }
         // What was written before a promotion of the site may have a gap, if the writer of that time was behind.

@@ -116,9 +116,12 @@ impl Cluster {
     /// Makes this a standby cluster that has all WAL of `source`. Its own WAL is rewound.
     pub fn replicate(&mut self, source: &Self) {
         (self.system, self.segment) = (source.system, source.segment);
-        (self.history, self.wal) = (source.history.clone(), source.wal.clone());
+        let own = std::mem::replace(&mut self.wal, source.wal.clone());
+        self.history = source.history.clone();
         for member in &mut self.members {
-            member.ready.retain(|name| source.wal.contains_key(name));
+            member
+                .ready
+                .retain(|name| source.wal.get(name) == own.get(name));
             (member.round, member.gate) = (None, None);
         }
         self.is_standby_cluster = true;

@@ -3,7 +3,7 @@
 use super::{Cluster, Member, Repository, history_name, segment_name};
 use garden_backup::Access;
 use garden_backup::ownership::gate::{self, Local, Offer, PERMIT, Verdict};
-use garden_backup::ownership::{Change, Disk, Facts, Keys, Read, Settings, Step, Task};
+use garden_backup::ownership::{Change, Disk, Facts, Keys, Note, Read, Settings, Step, Task};
 use proto::time::WallTime;
 use std::collections::BTreeMap;
 
@@ -26,6 +26,8 @@ pub enum Outcome {
 pub struct Passed {
     pub name: String,
     pub began: WallTime,
+    /// The member's note, as the gate has read it.
+    pub note: Option<Note>,
     pub verdict: Verdict,
     /// pgBackRest's error, after the verdict to store the file.
     pub error: Option<String>,
@@ -259,6 +261,7 @@ impl Cluster {
                 return Some(Passed {
                     name,
                     began,
+                    note: offer.local.and_then(|local| local.note),
                     verdict,
                     error,
                 });
