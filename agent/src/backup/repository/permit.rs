@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 /// The permit for a look that begins now.
 pub(super) struct Permit {
     file: PathBuf,
-    /// Changes with the settings, the member's note and the postmaster, and so with each boot.
+    /// Changes with the settings, the member's note, the postmaster if one runs, and each boot.
     subject: String,
     now: MonoTime,
 }
@@ -29,7 +29,7 @@ impl Permit {
         let written = files.map(|file| fs::metadata(file).and_then(|meta| meta.modified()).ok());
         Self {
             file: home.join("archive_permit"),
-            subject: format!("{stanza} {written:?}"),
+            subject: format!("{stanza} {written:?} {:?}", garden_guardian::clock::boot()),
             now,
         }
     }
