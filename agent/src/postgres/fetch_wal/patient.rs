@@ -83,7 +83,9 @@ async fn repeat(args: &Args, work: &Path, limit: Duration) -> io::Result<u8> {
         let answer = ended.as_ref().map_or(Answer::Error, |(answer, _)| *answer);
         if let Answer::Found | Answer::Missing = answer {
             remove(&work.join(FAILURE_FILE))?;
-            if answer == Answer::Found && !is_pgbackrest(args) {
+            // PostgreSQL takes success without a file for "no such file".
+            let has_file = args.destination.as_deref().is_some_and(Path::exists);
+            if answer == Answer::Found && has_file && !is_pgbackrest(args) {
                 // Without a witness the recovery goes on, with the words alone.
                 let _ = timeout(allowed, note_witness(&source, &args.name, work)).await;
             }
@@ -311,6 +313,15 @@ mod tests {
             fs::read(work.join("pg_wal/file")).expect("read"),
             b"history"
         );
+    }
+
+    #[tokio::test]
+    async fn success_without_a_file_makes_no_witness() {
+        let (work, script) = (recovery(), copy_or("test %f = other"));
+        for name in [FIRST, "other"] {
+            assert_eq!(request(work.path(), &script, name, 60).await, 0);
+        }
+        assert_eq!(answer(work.path(), &script).await, Answer::Missing);
     }
 
     #[tokio::test]
