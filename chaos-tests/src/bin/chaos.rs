@@ -10,6 +10,7 @@
 //! chaos report run.json patroni.json
 //! chaos compare --stories 50
 //! chaos compare --cases
+//! chaos backups --stories 40
 //! ```
 
 use anyhow::{Context, Result, ensure};
@@ -94,6 +95,10 @@ enum Sub {
     Compare(Search),
     /// Run one story of `compare` on one program, and print the outcome as JSON.
     Play { story: Story },
+    /// Run random stories about backups, and compare restores from the reported range with the acknowledged rows.
+    Backups(stories::backups::Search),
+    /// Run one story of `backups`.
+    PlayBackups { seed: u64 },
     /// Make one table of the results of several runs.
     Report {
         /// Files that `--json` has written.
@@ -110,6 +115,8 @@ fn main() -> ExitCode {
         Some(Sub::Report { files, html }) => merged(files, html.as_deref()),
         Some(Sub::Compare(search)) => search.run(),
         Some(Sub::Play { story }) => play(&args, story),
+        Some(Sub::Backups(search)) => search.run(),
+        Some(Sub::PlayBackups { seed }) => play_backups(&args, *seed),
         None => run(&args),
     };
     match done {
@@ -142,6 +149,14 @@ fn play(args: &Args, story: &Story) -> Result<bool> {
     let played = stories::play::play(story, binaries(args)?, args.logs.as_deref());
     let outcomes = chaos_tests::runtime()?.block_on(played)?;
     println!("{}", serde_json::to_string(&outcomes)?);
+    Ok(true)
+}
+
+fn play_backups(args: &Args, seed: u64) -> Result<bool> {
+    Network::enter()?;
+    disks::enter()?;
+    let played = stories::backups::play(seed, binaries(args)?, args.logs.as_deref());
+    println!("{}", chaos_tests::runtime()?.block_on(played)?);
     Ok(true)
 }
 

@@ -80,6 +80,49 @@ impl Comparison {
     }
 }
 
+/// Runs `jobs` stories at once. `report` returns the word for a result; their numbers are printed at the end.
+pub(super) fn in_parallel<T: Sync>(
+    stories: &[T],
+    jobs: u32,
+    report: impl Fn(&T) -> &'static str + Sync,
+) -> Result<Vec<&'static str>> {
+    ensure!(
+        nix::unistd::geteuid().is_root(),
+        "stories need root, for their networks and disks"
+    );
+    let next = AtomicUsize::new(0);
+    let (results, received) = std::sync::mpsc::channel();
+    std::thread::scope(|scope| {
+        for _ in (0..jobs).take(stories.len()) {
+            scope.spawn(|| {
+                while let Some(story) = stories.get(next.fetch_add(1, Ordering::Relaxed)) {
+                    // The receiver outlives the threads.
+                    let _ = results.send(report(story));
+                }
+            });
+            std::thread::sleep(STAGGER);
+        }
+    });
+    let mut words: Vec<&str> = received.try_iter().collect();
+    words.sort_unstable();
+    for same in words.chunk_by(|one, other| one == other) {
+        println!("{:>4} {}", same.len(), same.first().unwrap_or(&""));
+    }
+    Ok(words)
+}
+
+/// The command that runs this program in namespaces of its own.
+pub(super) fn apart() -> Result<Command> {
+    // The files are in memory, so that one story's fsync does not stall the etcd of another.
+    let in_memory = r#"mount -t tmpfs -o mode=1777 tmpfs /dev/shm && TMPDIR=/dev/shm "$@""#;
+    let mut command = Command::new("unshare");
+    command.args(["--pid", "--ipc", "--mount-proc", "--fork", "--kill-child"]);
+    command
+        .args(["sh", "-c", in_memory, "sh"])
+        .arg(std::env::current_exe()?);
+    Ok(command)
+}
+
 impl Search {
     /// Prints the result of each story, and their numbers. Returns whether all could run, and none was worse or broke a
     /// guarantee.
@@ -88,31 +131,8 @@ impl Search {
     /// When Patroni is not installed, or the process is not root.
     pub fn run(&self) -> Result<bool> {
         crate::Binaries::find()?.all_patroni()?;
-        ensure!(
-            nix::unistd::geteuid().is_root(),
-            "stories need root, for their networks and disks"
-        );
-        let stories = self.chosen()?;
-        let next = AtomicUsize::new(0);
-        let (results, received) = std::sync::mpsc::channel();
-        std::thread::scope(|scope| {
-            for _ in (0..self.jobs).take(stories.len()) {
-                scope.spawn(|| {
-                    while let Some((name, story)) =
-                        stories.get(next.fetch_add(1, Ordering::Relaxed))
-                    {
-                        // The receiver outlives the threads.
-                        let _ = results.send(self.report(name, story));
-                    }
-                });
-                std::thread::sleep(STAGGER);
-            }
-        });
-        let mut words: Vec<&str> = received.try_iter().collect();
-        words.sort_unstable();
-        for same in words.chunk_by(|one, other| one == other) {
-            println!("{:>4} {}", same.len(), same.first().unwrap_or(&""));
-        }
+        let report = |(name, story): &(String, Story)| self.report(name, story);
+        let words = in_parallel(&self.chosen()?, self.jobs, report)?;
         Ok(!["BROKEN", "WORSE", "FAILED"]
             .iter()
             .any(|word| words.contains(word)))
@@ -230,13 +250,7 @@ impl Search {
     }
 
     fn play(&self, story: &Story, program: &str) -> Result<Vec<Outcome>> {
-        // The files are in memory, so that one story's fsync does not stall the etcd of another.
-        let in_memory = r#"mount -t tmpfs -o mode=1777 tmpfs /dev/shm && TMPDIR=/dev/shm "$@""#;
-        let mut command = Command::new("unshare");
-        command.args(["--pid", "--ipc", "--mount-proc", "--fork", "--kill-child"]);
-        command
-            .args(["sh", "-c", in_memory, "sh"])
-            .arg(std::env::current_exe()?);
+        let mut command = apart()?;
         command.args((program == "patroni").then_some("--patroni"));
         if let Some(dir) = &self.logs {
             let name = story.to_string().replace(": ", "/").replace(' ', "_");
