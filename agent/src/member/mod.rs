@@ -13,6 +13,7 @@
 //! the cycles that the loop is alive.
 
 mod addresses;
+mod archive_timeout;
 mod archive_wait;
 mod contact;
 mod dispatch;
@@ -290,6 +291,7 @@ impl Member {
         self.observation.wal_removed = self.state_log.is_wal_removed();
         self.defaults_may_have_changed();
         self.standby_slots_may_have_changed();
+        self.archive_timeout_may_have_changed();
         self.logical_slots_may_have_changed();
         self.observation.dcs.old_store = self.old_store.latest(self.observation.dcs.view.as_ref());
         self.observation.dcs.addresses = self.addresses.latest(self.observation.dcs.view.as_ref());

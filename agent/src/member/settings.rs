@@ -236,6 +236,7 @@ impl Member {
             settings.cluster = cluster;
         }
         self.add_standby_slots(&mut config, &settings.cluster);
+        self.adjust_archive_timeout(&mut config);
         for note in notes {
             if self.noted.insert(note.clone()) {
                 tracing::warn!("{note}");

@@ -9,6 +9,7 @@ pub mod coverage;
 pub mod due;
 pub mod listing;
 pub mod logbook;
+pub mod outage;
 pub mod ownership;
 pub mod record;
 pub mod retention;

@@ -5,7 +5,8 @@
 //! ```
 //!
 //! The agent runs `archive_command` itself. PostgreSQL's archiver would stop for ever at a file that the old primary
-//! had archived in its last second, with a command that refuses to overwrite. No rule and no job waits for this task.
+//! had archived in its last second, with a command that refuses to overwrite. No rule waits for this task, and no job but the
+//! rewind of a full disk, on which [`relief`] makes room.
 //!
 //! The worst case: while the archive is behind, each standby writes the WAL twice, up to
 //! `garden.unarchived_wal_max_mb`. Beyond that, or on a crowded disk, a change of leader leaves a gap, which is reported.
@@ -13,6 +14,7 @@
 mod attempt;
 mod copies;
 pub(crate) mod fetch;
+mod relief;
 mod repair;
 
 use crate::lease::peers::Peers;
@@ -59,6 +61,7 @@ struct Keeper {
     /// The files that waited for the local primary's archiver in the last round.
     queued: BTreeSet<WalFile>,
     repair: repair::Repair,
+    relief: relief::Relief,
 }
 
 /// Runs until the agent exits.
@@ -76,6 +79,7 @@ pub(crate) async fn keep_whole(
         mode: None,
         queued: BTreeSet::new(),
         repair: Default::default(),
+        relief: Default::default(),
     };
     let (mut alarm, mut logged) = (crate::alarm::Alarm::default(), None);
     loop {
@@ -101,6 +105,7 @@ pub(crate) async fn keep_whole(
             tracing::warn!(%error, "cannot keep unarchived WAL in {}, so a change of leader may leave a gap in the archive", keeper.files.copies.display());
         }
         logged = failure.map(|error| error.kind());
+        keeper.relieve(&now).await;
     }
 }
 

@@ -24,7 +24,7 @@ mod settings;
 mod survey;
 
 pub use copy::Progress;
-pub use settings::{is_gate, supply};
+pub use settings::{ARCHIVE_TIMEOUT, is_gate, supply};
 
 use anyhow::{Result, bail, ensure};
 use garden_config::backup::Syntax;

@@ -10,6 +10,9 @@ use std::path::Path;
 /// What follows the program in the agent's own `archive_command`.
 const GATE: &str = " archive-push --scope=";
 
+/// The supplied `archive_timeout` in seconds, while the archive works.
+pub const ARCHIVE_TIMEOUT: &str = "60";
+
 /// One word of a command that PostgreSQL expands and then gives to the shell.
 fn word(text: &str) -> String {
     quoted(&text.replace('%', "%%"))
@@ -50,7 +53,7 @@ pub fn supply(config: &mut AgentConfig) {
     };
     let mut wanted = vec![
         ("archive_mode", String::from("on")),
-        ("archive_timeout", "60".into()),
+        ("archive_timeout", ARCHIVE_TIMEOUT.into()),
     ];
     if !is_set("archive_command") && !is_set("archive_library") {
         let home = home(&pg.data_dir);

@@ -1,5 +1,6 @@
 //! What is known about the WAL archive.
 
+use garden_backup::outage::Queue;
 use proto::archive::Report;
 use proto::wal::Timeline;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,6 +12,10 @@ pub struct Archiving(Arc<Mutex<State>>);
 #[derive(Debug, Default)]
 pub(crate) struct State {
     trouble: Option<String>,
+    /// The files that wait for the local archiver.
+    pub queue: Queue,
+    /// The disk has become full, and the agent has not finished archiving and removing its WAL.
+    pub is_making_room: bool,
     /// The files of former primaries that the archive lacks, as a message for operators.
     pub gap: Option<String>,
     /// The number of those files.
@@ -35,6 +40,16 @@ impl Archiving {
     /// The problem of PostgreSQL's archiver, as a message; `None` while archiving works or is turned off.
     pub fn trouble(&self) -> Option<String> {
         self.state().trouble.clone()
+    }
+
+    /// See [`Queue::is_behind`].
+    pub fn is_behind(&self) -> bool {
+        self.state().queue.is_behind()
+    }
+
+    /// See [`Queue::is_stuck`].
+    pub fn is_stuck(&self) -> bool {
+        self.state().queue.is_stuck(crate::clock::now())
     }
 
     pub(crate) fn gap(&self) -> Option<String> {

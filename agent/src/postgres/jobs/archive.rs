@@ -10,6 +10,8 @@ use crate::postgres::pgdata::wal_end::segment;
 use crate::postgres::shared::tool::{self, Tool};
 use crate::postgres::shared::{JobCx, JobError};
 use garden_client::disk;
+use proto::core::reason::Cause;
+use proto::core::seen::Failure;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -19,15 +21,23 @@ use tokio_util::sync::CancellationToken;
 /// The timeout for one file. PostgreSQL has none, but a rewind must not wait forever.
 pub(crate) const ONE_FILE_LIMIT: Duration = Duration::from_secs(60);
 
+/// How long a rewind waits for room before the HA rules decide again.
+const ROOM_LIMIT: Duration = Duration::from_secs(60);
+
 /// Reads a setting with `postgres -C`, which needs no running server.
 pub(crate) async fn setting(job: &JobCx, name: &str) -> Option<String> {
-    let config = job.ctx().config();
+    setting_of(job.ctx(), name).await
+}
+
+/// [`setting`], outside a job.
+pub(crate) async fn setting_of(ctx: &PgContext, name: &str) -> Option<String> {
+    let config = ctx.config();
     let dir = config.postgresql.data_dir.to_string_lossy().into_owned();
     let mut file = String::from("--config_file=");
     file.push_str(&conf::main_file(&config.postgresql).to_string_lossy());
     let args = ["-D", &dir, "-C", name, &file];
     let limit = crate::postgres::context::SHORT_PROGRAM_LIMIT;
-    match job.ctx().run("postgres", &args, limit).await {
+    match ctx.run("postgres", &args, limit).await {
         Ok(printed) => Some(printed.stdout.trim_end_matches('\n').to_owned()),
         Err(error) => {
             tracing::warn!(
@@ -68,10 +78,37 @@ async fn command(job: &JobCx) -> Option<String> {
     (!command.is_empty() && command != "(disabled)").then_some(command)
 }
 
-/// Runs `archive_command` for every file that waits, as the archiver would, until one fails.
-/// PostgreSQL is down. A failure does not stop the rewind: the cluster needs the member more than
-/// the WAL of its old timeline.
+/// Archives what waits before a rewind. A failure does not stop the rewind: the cluster needs the member more than the
+/// WAL of its old timeline. A full disk does.
 pub(crate) async fn flush(job: &JobCx) -> Result<(), JobError> {
+    await_room(job).await?;
+    archive_waiting(job).await
+}
+
+/// Waits while the agent archives and removes the WAL that has filled the disk. `pg_rewind` copies files before it
+/// removes any, so it would fail half-way, and leave neither the data nor that WAL.
+pub(crate) async fn await_room(job: &JobCx) -> Result<(), JobError> {
+    let until = Instant::now() + ROOM_LIMIT;
+    loop {
+        let files = pgdata::unarchived::Unarchived::of(&job.ctx().data_dir());
+        let is_full = job.blocking(move || Ok(files.is_full())).await?;
+        let is_making_room = job.ctx().archiving.state().is_making_room;
+        if !is_making_room && (!is_full || command(job).await.is_none()) {
+            return Ok(());
+        }
+        if Instant::now() >= until {
+            // This kind of failure is retried, and never leads to a removal of the data.
+            let why = "this member's disk has no room for a rewind until its WAL is archived";
+            let failure = Failure::SourceUnavailable(why.into());
+            return Err(JobError::Diagnosed(failure, Cause::DiskFull));
+        }
+        job.phase("waiting for room on the disk").await;
+        job.pause(Duration::from_secs(1)).await?;
+    }
+}
+
+/// Runs `archive_command` for every file that waits, as the archiver would, until one fails. PostgreSQL is down.
+async fn archive_waiting(job: &JobCx) -> Result<(), JobError> {
     let dir = job.ctx().data_dir();
     let names = job.blocking(move || Ok(waiting(&dir))).await?;
     if names.is_empty() {
@@ -112,7 +149,7 @@ pub(crate) async fn would_stall(job: &JobCx) -> bool {
 /// that uses only the archive then has the whole timeline, and can be promoted without diverging
 /// from this server.
 pub(crate) async fn last_segment(job: &JobCx) -> Result<(), JobError> {
-    flush(job).await?;
+    archive_waiting(job).await?;
     let control = controldata::read_all(job.ctx()).await?;
     let Some(command) = command(job).await else {
         return Ok(());

@@ -62,7 +62,10 @@ pub(crate) async fn watch(shared: Arc<Shared>, stop: CancellationToken) {
 
 async fn look(shared: &Shared) -> Option<String> {
     let dir = shared.ctx.data_dir();
-    let backlog = disk::on_disk(move || backlog(&dir)).await??;
+    let backlog = disk::on_disk(move || backlog(&dir)).await?;
+    let oldest = backlog.as_ref().map(|backlog| backlog.first.as_str());
+    (shared.ctx.archiving.state().queue).observe(oldest, clock::now());
+    let backlog = backlog?;
     if backlog.age < PATIENCE {
         return None;
     }

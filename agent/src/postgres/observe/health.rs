@@ -4,6 +4,7 @@
 use super::sessions::Tests;
 use crate::clock;
 use crate::postgres::connect::target;
+use crate::postgres::pgdata::segment_bytes;
 use crate::postgres::shared::event::PgEvent;
 use crate::postgres::shared::{ProcessSet, Shared};
 use garden_client::postgres::Address;
@@ -132,7 +133,7 @@ impl Disks {
         let mut places: Vec<PathBuf> = vec![dir.to_owned(), dir.join("pg_wal")];
         places.dedup_by_key(|place| std::fs::metadata(place).ok().map(|meta| meta.dev()));
         let mut found = Self::default();
-        let segment = segment_bytes(dir);
+        let segment = segment_bytes(&dir.join("pg_wal"));
         for place in places {
             if let Ok(disk) = nix::sys::statvfs::statvfs(&place) {
                 let size = disk.fragment_size();
@@ -166,18 +167,6 @@ impl Disks {
         self.full |= total > 0 && free < FULL_BYTES.max(segment);
         self.nearly_full |= free < NEARLY_FULL_BYTES.min(total / 50);
     }
-}
-
-/// The size of a WAL segment; 0 if there is none.
-fn segment_bytes(dir: &Path) -> u64 {
-    let mut files = std::fs::read_dir(dir.join("pg_wal"))
-        .into_iter()
-        .flatten()
-        .flatten();
-    let segment = files.find(|file| file.file_name().len() == 24);
-    segment
-        .and_then(|file| file.metadata().ok())
-        .map_or(0, |meta| meta.len())
 }
 
 /// Whether a tablespace is short of space. That only warns: the others still work, and a standby's is as full.

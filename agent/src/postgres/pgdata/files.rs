@@ -64,6 +64,15 @@ pub(crate) fn has_room(dir: &Path, bytes: u64) -> io::Result<bool> {
     Ok(in_bytes(disk.blocks_available()) >= reserve.saturating_add(bytes))
 }
 
+/// The size of the segments in this `pg_wal`; 0 if there is none.
+pub(crate) fn segment_bytes(wal: &Path) -> u64 {
+    let mut files = fs::read_dir(wal).into_iter().flatten().flatten();
+    let segment = files.find(|file| file.file_name().len() == 24);
+    segment
+        .and_then(|file| file.metadata().ok())
+        .map_or(0, |meta| meta.len())
+}
+
 /// Copies a file under a temporary name. The copy gets the name `to` when it is synced and `check` has passed.
 pub(in crate::postgres) fn copy_durably(
     from: &Path,

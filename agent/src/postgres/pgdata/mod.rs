@@ -24,6 +24,7 @@ mod recovery_target;
 pub(crate) mod replaced;
 #[cfg(test)]
 pub(super) mod scratch;
+pub(crate) mod slots;
 mod state;
 pub(crate) mod unarchived;
 pub(crate) mod unreplayed;
@@ -32,7 +33,7 @@ pub(crate) mod wal_end;
 
 pub(in crate::postgres) use files::copy_durably;
 pub use files::{file_mode, remove_durably, write_durably};
-pub(crate) use files::{has_room, sync_parent};
+pub(crate) use files::{has_room, segment_bytes, sync_parent};
 use garden_client::disk::read_small;
 pub(in crate::postgres) use postmaster::child_of_program;
 pub(crate) use postmaster::parse_postmaster_pid;

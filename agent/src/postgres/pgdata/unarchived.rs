@@ -1,7 +1,7 @@
 //! `DATA_DIR.garden/unarchived`: the ledger of the archive, and copies of the WAL that the archive lacks. PostgreSQL
 //! overwrites recycled segments, so hard links would not do. All functions do blocking I/O.
 
-use super::files::{copy_durably, has_room, write_durably};
+use super::files::{copy_durably, has_room, remove_durably, write_durably};
 use super::wal_end;
 use proto::archive::{Ledger, WalFile};
 use proto::wal::{Lsn, Timeline, TimelineHistory};
@@ -127,6 +127,19 @@ impl Unarchived {
         })
     }
 
+    /// Adds to `ledger` what is stored, and what the server has archived before it stopped. Writes nothing, because the
+    /// disk may be full.
+    pub fn recall(&self, ledger: &mut Ledger, history: &TimelineHistory) -> io::Result<()> {
+        let text = fs::read(self.copies.join(LEDGER)).unwrap_or_default();
+        let mut stored: Stored = serde_json::from_slice(&text).unwrap_or_default();
+        self.close(&mut stored)?;
+        stored.ledger.follow(history);
+        ledger.follow(history);
+        ledger.merge(&stored.ledger);
+        ledger.follow(history);
+        Ok(())
+    }
+
     /// Stores what this former primary has archived in its last seconds.
     pub fn before_rewind(&self) -> io::Result<()> {
         self.update(|stored| self.close(stored))
@@ -162,6 +175,34 @@ impl Unarchived {
     /// The files that PostgreSQL archives when it runs as a primary.
     pub fn ready(&self, ledger: &Ledger) -> io::Result<BTreeSet<WalFile>> {
         list(&self.wal.join("archive_status"), ledger, ".ready")
+    }
+
+    /// The segments and history files in `pg_wal`.
+    pub fn present(&self, ledger: &Ledger) -> io::Result<BTreeSet<WalFile>> {
+        list(&self.wal, ledger, "")
+    }
+
+    /// Removes an archived segment from `pg_wal`, unless a checkpoint was quicker. Without its status, a segment would
+    /// be archived again, so that goes last.
+    pub fn discard(&self, name: &str) -> io::Result<()> {
+        remove_durably(&self.wal.join(name))?;
+        remove_durably(&self.wal.join(format!("archive_status/{name}.done")))
+    }
+
+    /// Whether `pg_wal` lacks room for two more segments. `false` if that is unknown.
+    pub fn is_full(&self) -> bool {
+        let Ok(disk) = nix::sys::statvfs::statvfs(&self.wal) else {
+            return false;
+        };
+        let free = disk.blocks_available().saturating_mul(disk.fragment_size());
+        // Segments have at most 1 GB, so a larger space spares the look at the directory.
+        let is_small = || free < 2 * super::segment_bytes(&self.wal).max(16 << 20);
+        disk.blocks() > 0 && free < 2 << 30 && is_small()
+    }
+
+    /// Whether `pg_wal` has less than the disk's reserve.
+    pub fn is_crowded(&self) -> bool {
+        !has_room(&self.wal, 0).unwrap_or(true)
     }
 
     /// Keeps PostgreSQL from archiving a file again, which many commands refuse for ever.

@@ -2,6 +2,7 @@
 
 mod copies;
 mod failing_s3;
+mod outage;
 mod recovery;
 mod reports;
 mod repository;
