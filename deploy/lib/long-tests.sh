@@ -102,14 +102,16 @@ long_procedures() {
 }
 
 long_backups() {
-    local dir=$project/target/cache/seaweedfs
+    local status=0 dir=$project/target/cache/seaweedfs
     command -v micromamba >/dev/null || skip "the S3 server comes from conda-forge: install micromamba" || return
     conda seaweedfs "$dir" || return
     GARDEN_POSTGRES_18=$(postgres_binaries 18) || return
     GARDEN_POSTGRES_15=$(postgres_binaries 15) || return
     GARDEN_POSTGRES_14=$(postgres_binaries 14) || return
     export GARDEN_POSTGRES_14 GARDEN_POSTGRES_15 GARDEN_POSTGRES_18 GARDEN_SEAWEEDFS=$dir/bin/weed
-    long_tests_of clusters 'test(/^backups::/)'
+    long_tests_of clusters 'test(/^backups::/)' || status=1
+    release_programs && chaos backups --stories 40 --logs target/logs/backup-stories || status=1
+    return "$status"
 }
 
 long_sites() { long_tests_of clusters 'test(/^sites::/)'; }
