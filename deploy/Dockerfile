@@ -187,6 +187,8 @@ COPY --from=programs /programs/ /
 COPY --from=pgmq /pgmq/ /
 COPY deploy/gardenos-prod/postgres/ /usr/local/share/gardenos/
 ENV PATH=/usr/lib/postgresql/bin:$PATH LANG=en_US.UTF-8 PATRONICTL_CONFIG_FILE=/etc/gardenos/agent
+# The deployment asks the owner before it keeps the backups on the server.
+ENV GARDEN_BACKUP_SAME_DISK=true
 USER 15432:15432
 WORKDIR /var/lib/postgresql
 VOLUME /var/lib/postgresql/data

@@ -4,11 +4,12 @@ use crate::binaries::server_account;
 use crate::builder::directory;
 use crate::cluster::Cluster;
 use crate::member::Member;
-use crate::procedures::whole;
+use crate::procedures::{shell, whole};
 use crate::{Builder, wait};
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 /// Time limit for a backup or a trial of a small cluster, on a busy machine.
@@ -25,6 +26,33 @@ pub fn repository(cluster: &Cluster) -> PathBuf {
 /// When it cannot be created.
 pub fn new_directory(cluster: &Cluster, name: &str) -> Result<PathBuf> {
     directory(cluster.dir(), name, server_account()?.as_ref())
+}
+
+/// A file system in memory, as a share is one apart from the data. It needs a mount namespace.
+pub struct Share(pub PathBuf);
+
+impl Share {
+    /// Mounts it in the cluster's directory, for the servers to write.
+    ///
+    /// # Errors
+    /// When it cannot be mounted.
+    pub fn new(cluster: &Cluster, name: &str, megabytes: u32) -> Result<Self> {
+        let dir = new_directory(cluster, name)?;
+        let options = format!("size={megabytes}m,mode=777");
+        let mut mount = Command::new("mount");
+        mount
+            .args(["-t", "tmpfs", "-o", &options, "tmpfs"])
+            .arg(&dir);
+        crate::process::tool(mount, "")?;
+        Ok(Self(dir))
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        // The mount ends with its namespace at the latest.
+        let _ = Command::new("umount").arg("--lazy").arg(&self.0).status();
+    }
 }
 
 /// Starts a prepared cluster with this `garden.backup` in its first dynamic configuration. It needs quorum commits.
@@ -55,7 +83,7 @@ pub async fn backed_up(builder: Builder) -> Result<Cluster> {
 pub async fn backed_up_with(builder: Builder, more: &Value) -> Result<Cluster> {
     let builder = builder.configure(|settings| settings.synchronous_mode = json!("quorum"));
     let cluster = builder.prepare()?;
-    let mut backup = json!({"repository": new_directory(&cluster, "repository")?, "verify": "off"});
+    let mut backup = json!({"repository": new_directory(&cluster, "repository")?, "verify": "off", "same_disk": true});
     crate::template::overlay(&mut backup, more);
     start_with(&cluster, &backup).await?;
     await_backups(&cluster, 1).await?;
@@ -136,4 +164,43 @@ pub fn has_wal(repository: &Path, name: &str) -> bool {
         found == name || found.starts_with(&format!("{name}-"))
     };
     files(&repository.join("archive")).iter().any(is_it)
+}
+
+/// Makes the backups in `backup.info` this many days older, and renews the file's checksum.
+///
+/// # Errors
+/// When the file cannot be changed, or has more backups than `days`.
+pub fn age(member: &Member, info: &Path, days: &[i64]) -> Result<()> {
+    let (mut text, mut sections) = (String::new(), Vec::<(String, Vec<String>)>::new());
+    let mut days = days.iter();
+    for line in std::fs::read_to_string(info)?.lines() {
+        if let Some(name) = line.strip_prefix('[') {
+            sections.push((name.replace(']', ""), Vec::new()));
+            text += &format!("{line}\n");
+        }
+        let entry = line.split_once('=');
+        let Some((key, value)) = entry.filter(|(key, _)| *key != "backrest-checksum") else {
+            continue;
+        };
+        let mut value: Value = serde_json::from_str(value)?;
+        if let Some(stop) = value["backup-timestamp-stop"].as_i64() {
+            let stop = stop - days.next().context("an age")? * 86_400;
+            value["backup-timestamp-start"] = json!(stop - 1);
+            value["backup-timestamp-stop"] = json!(stop);
+        }
+        text += &format!("{key}={value}\n");
+        let section = sections.last_mut().context("a section")?;
+        section.1.push(format!("\"{key}\":{value}"));
+    }
+    let filled = sections.iter().filter(|(_, keys)| !keys.is_empty());
+    let filled =
+        Vec::from_iter(filled.map(|(name, keys)| format!("\"{name}\":{{{}}}", keys.join(","))));
+    let sum = shell(
+        member,
+        &format!("printf %s '{{{}}}' | sha1sum", filled.join(",")),
+    )?;
+    Ok(std::fs::write(
+        info,
+        format!("{text}backrest-checksum=\"{}\"\n", &sum[..40]),
+    )?)
 }

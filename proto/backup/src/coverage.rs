@@ -1,14 +1,20 @@
 //! What a repository can restore of a cluster's present history.
 //!
-//! This follows from the names of the archived files alone, so a gap is found whatever has caused it, and no member has
-//! to remember it. The worst case is a file that is listed but damaged, which only a trial restore finds.
+//! This follows from the files that are listed and from what the logbook says about them, so a gap is found whatever has
+//! caused it. The backups are those that [`starts`] gives to a restore. The worst case is a file that is listed but
+//! damaged, until a verification has read it.
 
-use super::catalog::{ArchivedTimeline, Backup, Catalog, Dropped, Kind};
-use super::state::{Gap, Restorable};
+use crate::catalog::{ArchivedTimeline, Backup, Dropped, Kind};
+use crate::choice::{Base, starts};
+use crate::room::Room;
+use crate::state::{Gap, Restorable};
+use crate::{Survey, clock};
+use jiff::Timestamp;
 use proto::archive::{Ledger, WalFile};
 use proto::ids::SystemId;
 use proto::time::WallTime;
 use proto::wal::{Lsn, Timeline, TimelineHistory};
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 /// The leader's database.
@@ -20,15 +26,23 @@ pub struct Lineage {
     pub history: TimelineHistory,
     /// The size of a WAL segment.
     pub segment_bytes: u64,
+    /// The OIDs of its tablespaces.
+    pub tablespaces: BTreeSet<u32>,
 }
 
 /// One reading of a repository.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Contents {
     /// The backups.
-    pub catalog: Catalog,
+    pub survey: Survey,
     /// The archive of the leader's system.
     pub timelines: Vec<ArchivedTimeline>,
+    /// The repository's file system, if it is a directory.
+    pub room: Option<Room>,
+    /// The token of the writing cluster.
+    pub writer: String,
+    /// See [`crate::ownership::OwnerRecord::inherited_days`].
+    pub inherited_days: u32,
     /// A full backup must begin after this time.
     pub complete_since: Option<WallTime>,
     /// Before the reading began, PostgreSQL regarded all WAL below this position as archived.
@@ -40,22 +54,30 @@ pub struct Contents {
 /// What the backups are good for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Coverage {
-    /// The backups from which a recovery reaches the end of the archive, oldest first.
+    /// The sound backups whose own WAL is there, oldest first.
+    pub sound: Vec<Backup>,
+    /// Those of them from which a recovery reaches the end of the archive.
     pub usable: Vec<Backup>,
-    /// The start of the newest full backup, if an incremental one may build on it.
-    pub base: Option<WallTime>,
+    /// The start of the newest full backup, and that of the newest backup, if an incremental one may build on them.
+    /// Damaged pages do not count here, because the next backup would copy them again.
+    pub last: Option<(WallTime, WallTime)>,
+    /// A tablespace was created after the newest backup. A copy cannot replay that.
+    pub lacks_tablespace: bool,
     /// The labels of the backups outside the history.
     pub abandoned: Vec<String>,
     /// The last gap that follows a backup.
     pub gap: Option<Gap>,
     /// The newest period without a gap, up to the end of its last backup.
     period: Option<Restorable>,
+    /// That period continues to the end of the archive.
+    is_open: bool,
 }
 
 /// Segments that a recovery needs and the archive lacks.
 struct Missing {
     segments: Range<u64>,
     cause: String,
+    is_damage: bool,
 }
 
 impl Lineage {
@@ -84,17 +106,57 @@ impl Lineage {
                 all.push(Missing {
                     segments: needed.start..needed.start + 1,
                     cause: format!("{:08X}.history is missing", timeline.0),
+                    is_damage: false,
                 });
             }
             for segments in self.holes(found) {
                 let segments = segments.start.max(needed.start)..segments.end.min(needed.end);
                 if !segments.is_empty() {
                     let cause = self.cause(timeline, &segments, contents.dropped.as_ref());
-                    all.push(Missing { segments, cause });
+                    all.push(Missing {
+                        segments,
+                        cause,
+                        is_damage: false,
+                    });
+                }
+            }
+            for (segment, name) in self.damaged(contents, timeline) {
+                let is_gone = |gap: &Missing| gap.segments.contains(&segment);
+                if needed.contains(&segment) && !all.iter().any(is_gone) {
+                    all.push(Missing {
+                        segments: segment..segment + 1,
+                        cause: format!("the WAL file {name} is damaged"),
+                        is_damage: true,
+                    });
                 }
             }
         }
+        all.sort_by_key(|gap| gap.segments.start);
         all
+    }
+
+    /// The numbers and names of the damaged segments of a timeline.
+    fn damaged<'a>(&self, contents: &'a Contents, timeline: Timeline) -> Vec<(u64, &'a str)> {
+        let (survey, names) = (&contents.survey, self.names());
+        let own = survey.logbook.damaged_wal.iter().filter_map(|path| {
+            let (directory, name) = path.split_once('/')?;
+            let mut databases = survey.catalog.databases.iter();
+            databases.find(|db| db.directory == directory && db.system == self.system)?;
+            let file = names.parse(name).filter(|file| file.timeline == timeline)?;
+            Some((file.segment?, name))
+        });
+        own.collect()
+    }
+
+    /// Those of these backups that a restore to `target`, or else to the end, would use, oldest first.
+    fn starts<'a>(&self, own: &[&'a Backup], target: Option<Timestamp>) -> Vec<&'a Backup> {
+        let bases = Vec::from_iter(own.iter().map(|backup| Base::from(*backup)));
+        let chosen = starts(&bases, &self.history, target);
+        let labels = BTreeSet::from_iter(chosen.iter().map(|base| &base.label));
+        own.iter()
+            .copied()
+            .filter(|it| labels.contains(&it.label))
+            .collect()
     }
 
     /// All segments that the archive does not have of a timeline.
@@ -131,7 +193,12 @@ impl Lineage {
 
 impl Coverage {
     /// `dropped` is what `wal_limit` has dropped last, which may be newer than the reading.
-    pub fn of(lineage: &Lineage, contents: &Contents, dropped: Option<&Dropped>) -> Self {
+    pub fn of(
+        lineage: &Lineage,
+        contents: &Contents,
+        dropped: Option<&Dropped>,
+        now: WallTime,
+    ) -> Self {
         let mut missing = lineage.missing(contents);
         if let Some(newer) = dropped.filter(|last| contents.dropped.as_ref() != Some(last)) {
             missing.push(Missing {
@@ -140,9 +207,10 @@ impl Coverage {
                     "garden.backup.wal_limit has dropped WAL files up to {}",
                     newer.segment
                 ),
+                is_damage: false,
             });
         }
-        let all = &contents.catalog.backups;
+        let all = &contents.survey.catalog.backups;
         let (own, others): (Vec<_>, Vec<_>) = all.iter().partition(|backup| lineage.has(backup));
         let next_gap = |backup: &Backup| {
             let start = lineage.segment(backup.start_lsn);
@@ -153,40 +221,93 @@ impl Coverage {
             let last = lineage.segment(Lsn(backup.stop_lsn.0.saturating_sub(1)));
             gap.is_none_or(|gap| gap.segments.start > last)
         };
-        let (usable, cut_off): (Vec<_>, Vec<_>) =
-            own.iter().copied().partition(|b| next_gap(b).is_none());
-        let period = own.iter().copied().rfind(is_whole).and_then(|last| {
-            let mut whole = own.iter().copied().filter(is_whole);
-            let first = whole.find(|first| next_gap(first) == next_gap(last))?;
-            Some(Restorable {
-                from: end_of_second(first.stop),
-                to: end_of_second(last.stop),
-            })
+        let spaces = |backup: &Backup| {
+            let entry = contents.survey.logbook.backups.get(&backup.label);
+            entry.map(|it| it.tablespaces.clone()).unwrap_or_default()
+        };
+        let mut timed = lineage.starts(&own, Some(Timestamp::MAX));
+        timed.retain(is_whole);
+        let leads_to = |a: &&Backup, b: &&Backup| {
+            next_gap(a) == next_gap(b) && spaces(b).is_subset(&spaces(a))
+        };
+        let run = timed.chunk_by(leads_to).next_back().unwrap_or_default();
+        let is_open = run.last().is_some_and(|last| {
+            let is_misdated = |it: &&Backup| it.is_misdated && it.label > last.label;
+            next_gap(last).is_none()
+                && lineage.tablespaces.is_subset(&spaces(last))
+                && !own.iter().any(is_misdated)
         });
-        let full = all.iter().rfind(|backup| backup.kind == Kind::Full);
-        let base = full.filter(|full| {
-            usable.contains(full) && Some(end_of_second(full.start)) > contents.complete_since
+        let sound = Vec::from_iter(
+            lineage
+                .starts(&own, None)
+                .into_iter()
+                .filter(is_whole)
+                .cloned(),
+        );
+        let last = Self::last(contents, now, |it| {
+            lineage.has(it) && next_gap(it).is_none()
         });
+        let cut_off = own.iter().rfind(|backup| next_gap(backup).is_some());
         Self {
-            base: base.map(|full| full.start),
+            last: last.map(|(full, newest)| (full.start, newest.start)),
+            lacks_tablespace: last
+                .is_some_and(|(_, it)| !lineage.tablespaces.is_subset(&spaces(it))),
             abandoned: others.iter().map(|backup| backup.label.clone()).collect(),
-            gap: cut_off.last().zip(missing.last()).map(|(before, gap)| Gap {
+            gap: cut_off.zip(missing.last()).map(|(before, gap)| Gap {
                 at: before.stop,
                 cause: gap.cause.clone(),
-                has_backup_after: !usable.is_empty(),
+                has_backup_after: own
+                    .iter()
+                    .any(|it| it.flaw.is_none() && next_gap(it).is_none()),
+                is_damage: gap.is_damage,
             }),
-            usable: usable.into_iter().cloned().collect(),
-            period,
+            usable: sound
+                .iter()
+                .filter(|it| next_gap(it).is_none())
+                .cloned()
+                .collect(),
+            sound,
+            period: run.first().zip(run.last()).map(|(first, last)| Restorable {
+                from: end_of_second(first.stop),
+                to: end_of_second(last.stop),
+            }),
+            is_open,
         }
     }
 
+    /// The newest full backup and the newest backup, unless the next one must be full.
+    fn last(
+        contents: &Contents,
+        now: WallTime,
+        reaches_end: impl Fn(&Backup) -> bool,
+    ) -> Option<(&Backup, &Backup)> {
+        let all = &contents.survey.catalog.backups;
+        let set = all.get(all.iter().rposition(|it| it.kind == Kind::Full)?..)?;
+        let (full, newest) = set.first().zip(set.last())?;
+        // A wrong clock may have written this time. The listing shows a real gap anyway.
+        let complete_since = contents
+            .complete_since
+            .filter(|it| !clock::is_future(*it, now));
+        let is_good = |it: &Backup| it.flaw.is_none() && !clock::is_future(it.start, now);
+        (reaches_end(full)
+            && set.iter().all(is_good)
+            && Some(end_of_second(full.start)) > complete_since)
+            .then_some((full, newest))
+    }
+
     /// `archived_at` is when the last archived segment was written.
-    pub fn restorable(&self, archived_at: Option<WallTime>) -> Option<Restorable> {
+    pub fn restorable(&self, archived_at: Option<WallTime>, now: WallTime) -> Option<Restorable> {
         let mut period = self.period?;
-        if let Some(at) = archived_at.filter(|_| !self.usable.is_empty()) {
+        if let Some(at) = archived_at.filter(|at| self.is_open && !clock::is_future(*at, now)) {
             period.to = period.to.max(at);
         }
         Some(period)
+    }
+
+    /// The end of the oldest usable backup whose date is true.
+    pub fn oldest(&self) -> Option<WallTime> {
+        let mut dated = self.usable.iter().filter(|backup| !backup.is_misdated);
+        dated.next().map(|backup| backup.stop)
     }
 }
 
@@ -199,6 +320,9 @@ fn end_of_second(time: WallTime) -> WallTime {
 mod tests {
     use super::super::listing::Listing;
     use super::*;
+    use crate::catalog::{Catalog, Database, Flaw};
+
+    const NOW: WallTime = WallTime(100_000);
 
     const SIZE: u64 = 16 << 20;
 
@@ -208,6 +332,7 @@ mod tests {
             system: SystemId(7),
             history: TimelineHistory::parse(Timeline(3), "1\t0/A000100\tx\n").unwrap(),
             segment_bytes: SIZE,
+            tablespaces: BTreeSet::new(),
         }
     }
 
@@ -215,7 +340,7 @@ mod tests {
     fn backup(timeline: u32, segment: u8) -> Backup {
         let (at, time) = (u64::from(segment) * SIZE, i64::from(segment) * 1000);
         Backup {
-            label: format!("{timeline}/{segment}"),
+            label: format!("{segment:02}F"),
             kind: Kind::Full,
             start: WallTime(time),
             stop: WallTime(time),
@@ -243,9 +368,19 @@ mod tests {
             listing.add(&format!("{timeline:08X}{segment:016X}-a"), WallTime(0));
         }
         Contents {
-            catalog: Catalog {
-                backups: backups.iter().map(|(t, at)| backup(*t, *at)).collect(),
-                ..Catalog::default()
+            survey: Survey {
+                catalog: Catalog {
+                    backups: backups.iter().map(|(t, at)| backup(*t, *at)).collect(),
+                    databases: vec![Database {
+                        system: SystemId(7),
+                        version: 15,
+                        directory: "15-1".into(),
+                        first_segment: None,
+                        last_segment: None,
+                    }],
+                    ..Catalog::default()
+                },
+                ..Survey::default()
             },
             timelines: listing.finish(vec![lineage().history]),
             archived: Lsn(20 * SIZE),
@@ -254,13 +389,13 @@ mod tests {
     }
 
     fn shown(contents: &Contents, dropped: Option<&Dropped>) -> String {
-        let found = Coverage::of(&lineage(), contents, dropped);
-        let period = found.restorable(Some(WallTime(99_000)));
+        let found = Coverage::of(&lineage(), contents, dropped, NOW);
+        let period = found.restorable(Some(WallTime(99_000)), NOW);
         let period = period.map_or("never".into(), |p| {
             format!("{}-{}", p.from.0 / 1000, p.to.0 / 1000)
         });
         let gap = if found.gap.is_some() { ", gap" } else { "" };
-        let due = if found.base.is_none() { ", due" } else { "" };
+        let due = if found.last.is_none() { ", due" } else { "" };
         format!("{period}{gap}{due}")
     }
 
@@ -290,11 +425,47 @@ mod tests {
             change(&mut contents);
             shown(&contents, None)
         };
-        let upgraded = changed(|c| c.catalog.backups[0].system = SystemId(6));
+        let upgraded = changed(|c| c.survey.catalog.backups[0].system = SystemId(6));
         assert_eq!(upgraded, "never, due");
         let taken = changed(|c| c.complete_since = Some(WallTime(5000)));
         assert_eq!(taken, "4-99, due");
         assert_eq!(changed(|c| c.timelines[1].history = None), "4-4, gap, due");
+    }
+
+    #[test]
+    fn the_range_obeys_what_a_restore_would_meet() {
+        fn damage(contents: &mut Contents, path: &str) {
+            contents.survey.logbook.damaged_wal.insert(path.into());
+        }
+        fn of(contents: &mut Contents, index: usize) -> &mut Backup {
+            &mut contents.survey.catalog.backups[index]
+        }
+        fn add_tablespace(contents: &mut Contents, label: &str) {
+            let entry = contents.survey.logbook.backups.entry(label.into());
+            entry.or_default().tablespaces.insert(5);
+        }
+        type Change = fn(&mut Contents);
+        let cases: [(Change, _); 11] = [
+            (|c| of(c, 0).flaw = Some(Flaw::Incomplete), "6-99"),
+            (|c| of(c, 2).flaw = Some(Flaw::Corrupt), "4-99, due"),
+            (|c| of(c, 0).has_damaged_pages = true, "6-99"),
+            (|c| of(c, 2).has_damaged_pages = true, "4-99"),
+            (|c| of(c, 1).is_misdated = true, "13-99"),
+            (|c| of(c, 2).is_misdated = true, "4-6"),
+            (|c| damage(c, "15-1/000000010000000000000007"), "13-99, gap"),
+            (
+                |c| damage(c, "15-1/00000003000000000000000E"),
+                "4-13, gap, due",
+            ),
+            (|c| damage(c, "14-1/000000010000000000000007"), "4-99"),
+            (|c| add_tablespace(c, "12F"), "13-99"),
+            (|c| c.complete_since = Some(WallTime(1 << 40)), "4-99"),
+        ];
+        for (index, (change, expected)) in cases.into_iter().enumerate() {
+            let mut contents = contents(&[(1, 3), (1, 5), (3, 12)], &[]);
+            change(&mut contents);
+            assert_eq!(shown(&contents, None), expected, "case {index}");
+        }
     }
 
     #[test]
@@ -310,7 +481,7 @@ mod tests {
             ..contents(&[(1, 3), (3, 17)], &[14, 15])
         };
         assert_eq!(shown(&after, Some(&dropped)), "18-99, gap");
-        let gap = Coverage::of(&lineage(), &after, Some(&dropped)).gap;
+        let gap = Coverage::of(&lineage(), &after, Some(&dropped), NOW).gap;
         assert_eq!(
             gap.unwrap().cause,
             "garden.backup.wal_limit has dropped the WAL files from 00000003000000000000000E to 00000003000000000000000F"

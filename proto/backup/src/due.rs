@@ -3,6 +3,8 @@
 //! A backup is due by what the repository holds, so one that was interrupted or missed is simply still due.
 
 use super::catalog::Kind;
+use super::clock::is_future;
+use super::coverage::Coverage;
 use super::record::Record;
 use super::schedule::Schedule;
 use proto::time::WallTime;
@@ -28,9 +30,24 @@ pub struct Schedules {
 }
 
 impl Schedules {
-    /// When the next backup is due, and its kind if it begins at `now`. `last` has the start of the full backup to
-    /// build on, and that of the newest backup. Without them, a full backup has been due `since` then.
-    pub fn next(
+    /// When the next backup is due, and its kind if it begins at `now`. One that the schedules did not foresee has
+    /// been due `since` then.
+    pub fn due(
+        self,
+        coverage: &Coverage,
+        since: WallTime,
+        now: WallTime,
+    ) -> Option<(WallTime, Kind)> {
+        let since = since.min(now);
+        let (at, kind) = self.next(coverage.last, since, now)?;
+        Some(match coverage.lacks_tablespace && at > now {
+            true => (since, Kind::Incremental),
+            false => (at, kind),
+        })
+    }
+
+    /// `last` is [`Coverage::last`].
+    fn next(
         self,
         last: Option<(WallTime, WallTime)>,
         since: WallTime,
@@ -57,10 +74,17 @@ pub fn trial(
     history: &TimelineHistory,
     first: WallTime,
     backed_up: Option<WallTime>,
+    now: WallTime,
 ) -> Option<WallTime> {
     if schedule.is_off() {
         return None;
     }
+    // No pause is counted from the time of a wrong clock.
+    let last = record.last_trial.as_ref().map(|trial| trial.at);
+    if last.is_some_and(|at| is_future(at, now)) {
+        return Some(now);
+    }
+    let backed_up = backed_up.map(|end| if is_future(end, now) { first } else { end });
     let after = |time: WallTime, pause: Duration| {
         WallTime(time.0.saturating_add_unsigned(pause.as_secs() * 1000))
     };
@@ -146,7 +170,16 @@ mod tests {
         };
         let first = at("03 00:00");
         assert_eq!(proved(&record, &history, Some(first)), None);
-        let next = |backed_up| trial(Schedule::VERIFY, &record, &history, first, backed_up);
+        let next = |backed_up| {
+            trial(
+                Schedule::VERIFY,
+                &record,
+                &history,
+                first,
+                backed_up,
+                at("31 00:00"),
+            )
+        };
         assert_eq!(next(Some(first)), Some(first));
         // With `garden.restore_method`, no backup is known.
         assert_eq!(next(None), Some(at("09 00:00")));
@@ -157,7 +190,15 @@ mod tests {
         let next = |record: &Record, fork: &str, backed_up: &str| {
             let history = TimelineHistory::parse(Timeline(2), &format!("1 {fork} x")).unwrap();
             let (first, backed_up) = (at("01 00:00"), Some(at(backed_up)));
-            trial(Schedule::VERIFY, record, &history, first, backed_up).unwrap()
+            trial(
+                Schedule::VERIFY,
+                record,
+                &history,
+                first,
+                backed_up,
+                at("31 00:00"),
+            )
+            .unwrap()
         };
         let mut record = Record::default();
         assert_eq!(next(&record, "0/9", "01 00:00"), at("01 00:00"));

@@ -1,7 +1,7 @@
 //! The file in which the writing cluster records what it has learnt about a repository. It lies in the repository, so a
 //! restore after the loss of all hosts knows which backups are sound, and the next writer knows the retention.
 
-use crate::retention::Recorded;
+use crate::retention::{Recorded, Setting};
 use proto::time::WallTime;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -68,6 +68,19 @@ pub struct Outcome {
     pub damaged_wal: BTreeSet<String>,
     /// No trial can prove a backup, so an intact one counts as proved.
     pub proves: bool,
+}
+
+/// What a leader knows, and the logbook may lack.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct News {
+    /// Its settings.
+    pub setting: Setting,
+    /// See [`crate::ownership::OwnerRecord::inherited_days`].
+    pub inherited_days: u32,
+    /// The backup that the last trial has restored.
+    pub proved: Option<String>,
+    /// Its last verification.
+    pub outcome: Option<Outcome>,
 }
 
 impl Logbook {

@@ -92,6 +92,8 @@ pub struct Setting {
     pub has_options: bool,
     /// The retention that pgBackRest has derived from those options.
     pub of_options: Option<Keep>,
+    /// One of those options has switched the expiry off, whatever `keep` said.
+    pub is_switched_off: bool,
 }
 
 /// The retention in a repository's logbook.
@@ -115,6 +117,7 @@ impl Recorded {
         let applied = match (setting.keep, before.map(|it| it.applied)) {
             (Some(keep), _) if is_changed => Some(keep.into()),
             (None, _) if setting.has_options => None,
+            (_, None | Some(None)) if setting.is_switched_off => None,
             (keep, Some(Some(recorded))) => Some(recorded.and(keep.unwrap_or(usual))),
             (Some(keep), _) => Some(Retention::from(keep).and(setting.of_options.unwrap_or(keep))),
             (None, Some(None)) => None,
@@ -153,6 +156,7 @@ mod tests {
                 source: source.into(),
                 has_options: step.ends_with('!'),
                 of_options: step.ends_with('!').then_some(Keep::Days(30)),
+                is_switched_off: source == "off",
             };
             recorded = Some(Recorded::next(recorded.as_ref(), &setting, 0));
         }
@@ -176,6 +180,8 @@ mod tests {
             ("a:! a:", "everything"),
             ("a:! a:4!", "4 full backups"),
             ("a:7d!", "30 days"),
+            ("off:7d off:7d", "everything"),
+            ("off:7d off:8d off:8d", "8 days"),
         ] {
             assert_eq!(applied(steps), expected, "{steps}");
         }

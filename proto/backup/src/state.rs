@@ -3,6 +3,9 @@
 //! Only the leader's response is complete. Every time is in milliseconds since 1970.
 
 use super::catalog::{Backup, Kind};
+use super::logbook::Verification;
+use super::retention::Retention;
+use super::room::Room;
 use proto::ids::MemberName;
 use proto::time::WallTime;
 use serde::{Deserialize, Serialize};
@@ -19,6 +22,8 @@ pub struct State {
     pub restore_method: bool,
     /// `garden.backup.check`: whether missing, old or unproved backups are findings.
     pub check: bool,
+    /// `garden.backup.same_disk`: whether the repository may be on the disk of the data.
+    pub same_disk: bool,
     /// Whether this cluster writes to the repository.
     pub access: Access,
     /// The repository is set, but the primary still runs with `archive_mode = off`.
@@ -51,6 +56,26 @@ pub struct State {
     pub last_trial: Option<Trial>,
     /// When a trial restore last succeeded.
     pub last_proved: Option<WallTime>,
+    /// The last verification of the repository's files that has ended.
+    pub last_verification: Option<Verification>,
+    /// A verification is due or running. One follows each trial restore.
+    pub verification_is_due: bool,
+    /// Why the last verification has not ended.
+    pub verification_error: Option<String>,
+    /// The retention that the repository has recorded. `None`: nothing expires.
+    pub retention: Option<Retention>,
+    /// `garden.backup.keep` is shorter than that, but was not changed by this cluster.
+    pub keep_is_ignored: bool,
+    /// Nothing expires until `garden.backup.keep` is set.
+    pub awaits_keep: bool,
+    /// Backups beyond the retention stay, because no later one is both sound and proved.
+    pub expiry_is_held: bool,
+    /// Why the last expiry has failed, or the logbook was not written.
+    pub expiry_error: Option<String>,
+    /// The names in `garden.backup.options` that are ignored, each with advice.
+    pub ignored_options: Vec<(String, String)>,
+    /// The space in a repository that is a directory, as of `read_at`.
+    pub room: Option<Room>,
     /// The WAL on the primary that waits for `archive_command`.
     pub waiting_wal_bytes: u64,
     /// Since when WAL has waited while nothing was archived. Set only if `archive_command` fails or hangs.
@@ -93,6 +118,9 @@ pub struct Gap {
     pub cause: String,
     /// Whether a backup has been made after it, so that later times can be restored again.
     pub has_backup_after: bool,
+    /// The file is there, but damaged.
+    #[serde(default)]
+    pub is_damage: bool,
 }
 
 /// What the task is doing.

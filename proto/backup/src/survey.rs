@@ -1,7 +1,8 @@
 //! Compares the catalog with the files and the logbook. The printed range, the choice of a backup and the expiry all
 //! take the condition of a backup from here.
 
-use crate::logbook::Logbook;
+use crate::logbook::{Logbook, News};
+use crate::retention::{self, Recorded};
 use crate::shelf::Shelf;
 use crate::{Backup, Catalog, Flaw, clock};
 use proto::time::WallTime;
@@ -34,6 +35,34 @@ impl Survey {
         }
     }
 
+    /// Brings the logbook up to date, and judges the backups by it. `stored` is the logbook in the repository.
+    pub fn note(&mut self, stored: &Logbook, news: &News, now: WallTime) {
+        let (logbook, catalog) = (&mut self.logbook, &self.catalog);
+        let listed = BTreeSet::from_iter(catalog.labels());
+        logbook.backups.retain(|label, _| listed.contains(label));
+        let days = retention::evident_days(catalog, now).max(news.inherited_days);
+        logbook.retention = Some(Recorded::next(
+            stored.retention.as_ref(),
+            &news.setting,
+            days,
+        ));
+        news.outcome
+            .iter()
+            .for_each(|outcome| logbook.note_verification(outcome));
+        news.proved
+            .iter()
+            .for_each(|label| logbook.note_trial(label));
+        self.judge(now);
+    }
+
+    /// Whether there is a backup to verify.
+    pub fn has_files(&self) -> bool {
+        self.catalog
+            .backups
+            .iter()
+            .any(|it| !self.is_incomplete(it))
+    }
+
     /// The labels of the backups whose manifests are there, but have not been read yet.
     pub fn unexamined(&self) -> Vec<String> {
         let complete = self
@@ -55,13 +84,12 @@ impl Survey {
     fn flaw(&self, backup: &Backup, incomplete: &BTreeSet<&String>) -> Option<Flaw> {
         let is_lost =
             |label: &String| incomplete.contains(label) || !self.shelf.folders.contains_key(label);
-        let entry = |label: &String| self.logbook.backups.get(label);
-        // A backup need not take the damaged file from a corrupt one, but only its own verification shows that.
-        let verified_in = entry(&backup.label).map_or(0, |own| own.verified_in);
-        let is_corrupt = |label: &String| {
-            entry(label).is_some_and(|it| {
-                it.is_corrupt && (it.verified_in > verified_in || *label == backup.label)
-            })
+        // pgBackRest 2.60 calls a backup valid although it takes a damaged file from an earlier one.
+        let is_corrupt = |label| {
+            self.logbook
+                .backups
+                .get(label)
+                .is_some_and(|it| it.is_corrupt)
         };
         if incomplete.contains(&backup.label) {
             Some(Flaw::Incomplete)

@@ -34,6 +34,8 @@ pub struct Backup {
     pub wal_limit: Option<u64>,
     /// Whether missing, old and unproved backups are reported.
     pub check: bool,
+    /// The owner knows that the repository is on the disk of the data.
+    pub same_disk: bool,
     /// How to reach a repository in S3.
     pub s3: S3,
     /// Encrypts the repository.
@@ -66,6 +68,7 @@ impl Default for Backup {
             keep: None,
             wal_limit: None,
             check: true,
+            same_disk: false,
             s3: S3::default(),
             passphrase: None,
             options: Vec::new(),

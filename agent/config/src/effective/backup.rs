@@ -44,6 +44,7 @@ pub(super) fn build(
             .text("wal_limit")
             .and_then(|size| Syntax::bytes(&size)),
         check: given.values.get("check").and_then(parse_bool) != Some(false),
+        same_disk: given.values.get("same_disk").and_then(parse_bool) == Some(true),
         s3: S3 {
             endpoint: given.text("s3.endpoint"),
             region: given.text("s3.region"),

@@ -179,7 +179,7 @@ impl Watch<'_> {
         what: &str,
         result: impl Fn(&State) -> Option<T>,
     ) -> CtlResult<(Leader, T)> {
-        let progress = Progress::start(what.to_owned());
+        let (progress, began) = (Progress::start(what.to_owned()), Instant::now());
         let (mut worked, mut unhindered, mut shown) = (Instant::now(), Instant::now(), None);
         loop {
             let found = self.look("backup", QUESTION_LIMIT).await;
@@ -228,7 +228,7 @@ impl Watch<'_> {
                 );
             }
             progress.show(&activity);
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep((began.elapsed() / 50).clamp(POLL / 6, POLL)).await;
         }
     }
 }

@@ -8,7 +8,7 @@ use crate::error::CtlResult;
 use crate::output::table::{Column, Empty, Sheet};
 use crate::output::terminal::Screen;
 use crate::{failed, prose, say, sayn};
-use garden_backup::{Backup, State};
+use garden_backup::{Backup, Flaw, State};
 use garden_report::findings::{self, Finding, Replies, Reply};
 use garden_report::overview::Facts;
 use garden_report::rest::progress::size;
@@ -26,6 +26,12 @@ pub async fn list(watch: Watch<'_>, format: Format) -> CtlResult<()> {
     }
     sayn!("{}", sheet.draw(Some(repository), Screen::of_output()));
     prose!("Backups: {}.", findings::summary(&state));
+    if let Some(text) = findings::verification(&state) {
+        prose!("{text}.");
+    }
+    if let Some(retention) = state.retention {
+        say!("The repository keeps {retention}.");
+    }
     if let Some(activity) = findings::activity(&state) {
         say!("Running on {activity}");
     }
@@ -93,6 +99,13 @@ fn sheet(state: &State, format: Format) -> Sheet {
             bytes(backup.size),
             bytes(backup.stored),
             json!(if is_abandoned { "abandoned" } else { "current" }),
+            json!(match backup.flaw {
+                Some(Flaw::Incomplete | Flaw::Orphaned) => "incomplete",
+                Some(Flaw::Unreadable | Flaw::Corrupt) => "damaged files",
+                None if backup.has_damaged_pages => "damaged pages",
+                None if backup.is_misdated => "wrong date",
+                None => "sound",
+            }),
         ]
     };
     Sheet {
@@ -103,6 +116,7 @@ fn sheet(state: &State, format: Format) -> Sheet {
             Column::right("Database"),
             Column::right("Stored"),
             Column::left("History"),
+            Column::left("Condition"),
         ],
         rows: state.backups.iter().map(row).collect(),
         tone: None,

@@ -17,7 +17,7 @@ use crate::output::console::{AFTER_INTERRUPT, confirm};
 use crate::{prose, say};
 use garden_backup::state::{Accepted, BackupRequest, TrialRequest};
 use garden_backup::{Access, Kind, State};
-use garden_report::findings::{self, Topic};
+use garden_report::findings::{self, Finding, Topic};
 use garden_report::rest::progress::time;
 use leader::{Leader, Watch, refuse};
 use serde_json::json;
@@ -47,17 +47,28 @@ async fn now(watch: Watch<'_>, kind: Option<Kind>) -> CtlResult<()> {
     let leader = watch.ready().await?;
     needs_repository(&leader.state)?;
     let id = request(watch, "backup", json!(BackupRequest { kind })).await?;
-    let has_ended = |state: &State| state.last_backup_attempt.clone().filter(|one| one.id >= id);
+    // The leader lists the repository after each backup.
+    let has_ended = |state: &State| {
+        let attempt = state
+            .last_backup_attempt
+            .clone()
+            .filter(|one| one.id >= id)?;
+        let is_listed = state.read_at >= Some(attempt.at) || state.error.is_some();
+        (is_listed || attempt.error.is_some()).then_some(attempt)
+    };
     let (leader, attempt) = watch.follow("backup", has_ended).await?;
     if let Some(error) = attempt.error {
         let advice = findings::after_failure(&leader.state);
         return says(format!("the backup has failed: {error}"), advice);
     }
-    let (state, label) = (
-        watch.fresh().await?.state,
-        attempt.backup.unwrap_or_default(),
-    );
-    let is_listed = state.backups.iter().any(|backup| backup.label == label);
+    if let Some(unusable) = findings::unusable(&leader.name, &leader.state) {
+        return refuse(unusable);
+    }
+    let (state, label) = (leader.state, attempt.backup.unwrap_or_default());
+    let is_listed = state
+        .backups
+        .iter()
+        .any(|backup| backup.label == label && backup.flaw.is_none());
     if !is_listed || state.abandoned.contains(&label) {
         return says(
             format!(
@@ -83,6 +94,8 @@ async fn verify(watch: Watch<'_>, member: Option<String>) -> CtlResult<()> {
         let trial = state.last_trial.clone().filter(|trial| trial.id >= id);
         let attempt = state.last_backup_attempt.as_ref();
         let error = attempt.filter(|_| attempt != earlier.as_ref() && state.restorable.is_none());
+        // The verification of the files follows the trial.
+        let trial = trial.filter(|_| !state.verification_is_due);
         trial.map(Ok).or_else(|| error?.error.clone().map(Err))
     };
     let (Leader { state, .. }, ended) = watch.follow("trial restore", has_ended).await?;
@@ -98,8 +111,19 @@ async fn verify(watch: Watch<'_>, member: Option<String>) -> CtlResult<()> {
         .backup
         .map_or("a backup".into(), |label| format!("backup {label}"));
     prose!("{member} has restored {backup} and checked the copy, in {took}.");
+    if let Some(text) = findings::verification(&state) {
+        prose!("{text}.");
+    }
     prose!("Backups: {}.", findings::summary(&state));
-    Ok(())
+    let mut damage = findings::damage(&state, watch.cluster.facts().now).into_iter();
+    let is_found = |it: &Finding| {
+        it.topic != Topic::Gap
+            || state
+                .gap
+                .as_ref()
+                .is_some_and(|gap| gap.is_damage || !gap.has_backup_after)
+    };
+    damage.find(is_found).map_or(Ok(()), refuse)
 }
 
 async fn take_over(watch: Watch<'_>, is_forced: bool) -> CtlResult<()> {

@@ -2,20 +2,22 @@
 
 use super::{Repository, notes};
 use anyhow::{Result, anyhow, bail, ensure};
+use garden_config::Location;
 use garden_config::backup::{SecretSource, Syntax};
 use garden_config::secret::Secret;
-use garden_config::{Keep, Location};
 
 /// Its name.
 pub(super) const FILE: &str = "pgbackrest.conf";
 
 /// The options for all repositories. `garden.backup.options` may replace most of them.
-const USUAL: [(&str, &str); 8] = [
+const USUAL: [(&str, &str); 9] = [
     ("compress-type", "zst"),
     ("repo1-bundle", "y"),
     ("start-fast", "y"),
     // The remains of an interrupted backup may be from another leader.
     ("resume", "n"),
+    // The highest number. The agent decides what expires.
+    ("repo1-retention-full", "9999999"),
     ("log-level-console", "off"),
     ("log-level-stderr", "warn"),
     ("log-level-file", "off"),
@@ -45,15 +47,9 @@ impl Repository {
         let mut options: Options = USUAL.map(|(name, value)| (name, value.to_owned())).into();
         // Half of the cores stay with PostgreSQL.
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let (kind, count) = match settings.keep.unwrap_or(Keep::Days(Keep::USUAL_DAYS)) {
-            Keep::Days(days) => ("time", days),
-            Keep::Full(count) => ("count", count),
-        };
         options.extend([
             ("process-max", (cores / 2).clamp(2, 8).to_string()),
             ("lock-path", format!("{}/locks", self.home.display())),
-            ("repo1-retention-full-type", kind.to_owned()),
-            ("repo1-retention-full", count.to_string()),
         ]);
         if needs_allow_root() {
             options.push(("allow-root", "y".into()));

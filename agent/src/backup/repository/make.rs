@@ -1,16 +1,19 @@
-//! Makes backups.
+//! Makes backups. A failed one leaves no files.
 //!
-//! A backup to the disk of the data ends when that disk gets crowded. The worst case: the disk fills by what pgBackRest
-//! writes between two checks, which is far less than the reserve.
+//! A backup to a directory ends when that file system has only its reserve left. The worst case: it fills by what
+//! pgBackRest writes between two checks, until the files of the failed backup are removed.
 
 use super::copy::{Progress, copy, path_option};
 use super::run::Call;
 use super::{Repository, backlog, blocking};
+use crate::clock;
 use crate::postgres::pgdata::has_room;
 use crate::postgres::{PgContext, connect};
-use anyhow::{Result, anyhow, bail};
-use garden_backup::Kind;
-use garden_config::{Keep, Location};
+use anyhow::{Context, Result, bail, ensure};
+use garden_backup::room::Room;
+use garden_backup::{Catalog, Kind};
+use garden_config::Location;
+use garden_report::rest::progress::size;
 use std::ffi::OsString;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -20,19 +23,51 @@ use tokio_util::sync::CancellationToken;
 
 const ROOM_EVERY: Duration = Duration::from_millis(100);
 
+/// The zone in which pgBackRest names the next backup.
+const ZONE_FILE: &str = "label_zone";
+
 impl Repository {
-    /// Makes a backup of the local primary, and then removes the expired ones. The cluster must be the writer.
+    /// Makes a backup of the local primary, and returns its label. The cluster must be the writer.
     ///
     /// # Errors
-    /// When no backup was made, or the expired ones could not be removed.
+    /// When no backup was made that pgBackRest can read.
     pub async fn backup(
         &self,
         ctx: &PgContext,
         kind: Kind,
         progress: &(dyn Fn(Progress) + Sync),
         cancel: &CancellationToken,
-    ) -> Result<()> {
-        let (config, data_dir) = (ctx.config(), ctx.data_dir());
+    ) -> Result<String> {
+        let before = self.remove_unfinished(cancel).await?;
+        let made = async {
+            let zone = self.zone(before.shelf.label_offset(clock::wall())).await?;
+            let mut call = self.backup_call(ctx, kind).await?;
+            call.tool = call.tool.env("TZ", zone);
+            self.supervise(call, &ctx.data_dir(), progress, cancel)
+                .await?;
+            self.confirm(&before.catalog, cancel).await
+        };
+        let error = match made.await {
+            Ok(label) => return Ok(label),
+            Err(error) => error,
+        };
+        // Killed workers finish their last write.
+        tokio::time::sleep(ROOM_EVERY).await;
+        // On a full disk, pgBackRest reports whatever has failed next.
+        let error = self
+            .ensure_room(&ctx.data_dir())
+            .await
+            .err()
+            .filter(|it| it.is::<Full>())
+            .unwrap_or(error);
+        if let Err(error) = self.remove_unfinished(cancel).await {
+            tracing::warn!("cannot remove the files of the failed backup: {error:#}");
+        }
+        bail!("the backup to {} has failed: {error:#}", self.location)
+    }
+
+    async fn backup_call(&self, ctx: &PgContext, kind: Kind) -> Result<Call> {
+        let config = ctx.config();
         let pg = &config.postgresql;
         let (port, environment) = connect::local_environment(ctx).await?;
         let kind = match kind {
@@ -42,24 +77,62 @@ impl Repository {
         let port = format!("--pg1-port={port}");
         let user = format!("--pg1-user={}", connect::user_of(&pg.superuser));
         let database = format!("--pg1-database={}", pg.database);
-        let mut call = self
-            .call(&["backup", kind, &port, &user, &database, backlog::NO_TIMEOUT])
-            .await?;
-        call.tool
-            .args
-            .extend(self.inherited_retention(cancel).await?);
-        // The session is idle while the files are copied.
-        let mut options = String::from("-c statement_timeout=0");
-        if ctx.major_version().await? >= 14 {
-            options.push_str(" -c idle_session_timeout=0");
+        let args = [
+            "backup",
+            kind,
+            &port,
+            &user,
+            &database,
+            backlog::NO_TIMEOUT,
+            "--no-expire-auto",
+        ];
+        let mut call = self.linking_call(&args).await?;
+        // The session waits for a checkpoint, and is idle while the files are copied.
+        let mut options = String::from("-c statement_timeout=0 -c idle_session_timeout=0");
+        if ctx.major_version().await? >= 17 {
+            options.push_str(" -c transaction_timeout=0");
         }
-        call.tool = call.tool.arg(path_option("pg1-path", &data_dir));
+        call.tool = call.tool.arg(path_option("pg1-path", &ctx.data_dir()));
         call.tool = call.tool.envs(environment).env("PGOPTIONS", options);
-        let result = self.supervise(call, &data_dir, progress, cancel).await;
-        result.map_err(|error| anyhow!("the backup to {} has failed: {error:#}", self.location))
+        Ok(call)
     }
 
-    /// Runs a backup until it ends, crowds the disk of the data, or waits for an archiver that is stuck.
+    /// A call of a command that links `latest` to the newest backup, unless the directory cannot have links.
+    pub(super) async fn linking_call(&self, args: &[&str]) -> Result<Call> {
+        let call = self.call(args).await?;
+        let Location::Directory(dir) = &self.location else {
+            return Ok(call);
+        };
+        let probe = dir.join("backup").join(&self.stanza).join("garden-probe");
+        let has_links = blocking(move || {
+            let _ = fs::remove_file(&probe);
+            let linked = std::os::unix::fs::symlink("backup.info", &probe);
+            Ok(linked.and_then(|()| fs::remove_file(&probe)).is_ok())
+        });
+        Ok(match has_links.await? {
+            true => call,
+            false => call.with(&["--repo1-type=cifs"]),
+        })
+    }
+
+    /// The value of `TZ` that is this many seconds ahead of UTC. Only a zone's file allows more than a day.
+    async fn zone(&self, seconds: i64) -> Result<OsString> {
+        if seconds == 0 {
+            return Ok("UTC0".into());
+        }
+        let offset = i32::try_from(seconds)
+            .context("a backup is named for a time in more than 68 years: remove it")?;
+        // RFC 8536, version 1: no transitions, one type of local time, and four bytes for its name.
+        let counts = [0, 0, 0, 0, 1, 4, offset].map(i32::to_be_bytes).concat();
+        let content = [b"TZif".as_slice(), &[0; 16], &counts, b"\0\0UTC\0"].concat();
+        let file = self.home.join(ZONE_FILE);
+        let mut value = OsString::from(":");
+        value.push(&file);
+        blocking(move || Ok(fs::write(file, content)?)).await?;
+        Ok(value)
+    }
+
+    /// Runs a backup until it ends, crowds the repository, or waits for an archiver that is stuck.
     async fn supervise(
         &self,
         call: Call,
@@ -67,83 +140,87 @@ impl Repository {
         progress: &(dyn Fn(Progress) + Sync),
         cancel: &CancellationToken,
     ) -> Result<()> {
-        let dir = self.directory_beside(data_dir.to_owned()).await?;
         let (tell, awaited) = tokio::sync::watch::channel(None);
         let printed = |line: &str| drop(tell.send_replace(backlog::awaited(line)));
         let is_busy = call.is_busy.clone();
-        let stopped = tokio::select! {
-            Some(result) = async { Some(until_crowded(dir.as_ref()?).await) } => result,
-            result = self.until_stuck(data_dir, awaited, &is_busy, cancel) => result,
-            result = copy(call, progress, &printed, cancel) => return result,
+        let watch = async {
+            loop {
+                self.ensure_room(data_dir).await?;
+                tokio::time::sleep(ROOM_EVERY).await;
+            }
         };
-        if let Some(dir) = dir {
-            self.remove_unfinished(&dir).await;
+        self.ensure_room(data_dir).await?;
+        tokio::select! {
+            result = watch => result,
+            result = self.until_stuck(data_dir, awaited, &is_busy, cancel) => result,
+            result = copy(call, progress, &printed, cancel) => result,
         }
-        stopped
     }
 
-    /// The option that keeps the default from expiring what the operator's own commands have kept for longer.
-    async fn inherited_retention(&self, cancel: &CancellationToken) -> Result<Option<OsString>> {
-        let mut options = self.settings.options.iter();
-        if self.settings.keep.is_some()
-            || options.any(|(name, _)| name.starts_with("repo1-retention-full"))
-        {
-            return Ok(None);
-        }
-        let days = self
-            .owner(cancel)
-            .await?
-            .map(|record| record.inherited_days);
-        let days = days.filter(|days| *days > Keep::USUAL_DAYS);
-        Ok(days.map(|days| format!("--repo1-retention-full={days}").into()))
+    /// The label of the new backup. One whose manifest cannot be read is removed.
+    async fn confirm(&self, before: &Catalog, cancel: &CancellationToken) -> Result<String> {
+        let after = self.catalog(cancel).await?;
+        let new = after
+            .labels()
+            .filter(|new| before.labels().all(|old| old != *new))
+            .max();
+        let new =
+            new.context("pgBackRest reports success, but the repository has no new backup")?;
+        let Some(cause) = self.confirmed_manifest(new, cancel).await?.err() else {
+            return Ok(new.clone());
+        };
+        self.remove_folder(new, cancel).await?;
+        self.expire(&[], cancel).await?;
+        bail!(
+            "its manifest cannot be read, as with a line break in the name of a database or a file: {cause}"
+        )
     }
 
-    /// The repository's directory, if it is on the file system of the data or of the WAL.
-    async fn directory_beside(&self, data_dir: PathBuf) -> Result<Option<PathBuf>> {
+    /// The file system of a repository that is a directory.
+    ///
+    /// # Errors
+    /// When the directory cannot be reached.
+    pub async fn room(&self, data_dir: PathBuf) -> Result<Option<Room>> {
         let Location::Directory(dir) = self.location.clone() else {
             return Ok(None);
         };
         blocking(move || {
             let device = |path: &Path| fs::metadata(path).map(|meta| meta.dev());
             let own = [device(&data_dir)?, device(&data_dir.join("pg_wal"))?];
-            Ok(own.contains(&device(&dir)?).then_some(dir))
+            let disk = nix::sys::statvfs::statvfs(&dir)?;
+            let in_bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
+            Ok(Some(Room {
+                free: in_bytes(disk.blocks_available()),
+                size: in_bytes(disk.blocks()),
+                is_beside_data: own.contains(&device(&dir)?),
+            }))
         })
         .await
     }
 
-    /// Removes the backups without a manifest, as pgBackRest does only when it makes the next one.
-    async fn remove_unfinished(&self, dir: &Path) {
-        let backups = dir.join("backup").join(&self.stanza);
-        let removed = blocking(move || {
-            // Killed workers finish their last write.
-            std::thread::sleep(ROOM_EVERY);
-            for entry in fs::read_dir(backups)? {
-                let path = entry?.path();
-                let name = path.file_name().unwrap_or_default().to_string_lossy();
-                let is_begun =
-                    name.starts_with(|c: char| c.is_ascii_digit()) && name.get(15..16) == Some("F");
-                let has = |file: &str| path.join(file).try_exists();
-                if is_begun && !has("backup.manifest")? && !has("backup.manifest.copy")? {
-                    fs::remove_dir_all(path)?;
-                }
-            }
-            Ok(())
-        });
-        if let Err(error) = removed.await {
-            tracing::warn!("cannot remove an unfinished backup: {error:#}");
-        }
+    async fn ensure_room(&self, data_dir: &Path) -> Result<()> {
+        let (Some(room), Location::Directory(dir)) =
+            (self.room(data_dir.to_owned()).await?, self.location.clone())
+        else {
+            return Ok(());
+        };
+        let crowds_data = room.is_beside_data && !blocking(move || Ok(has_room(&dir, 0)?)).await?;
+        ensure!(
+            !crowds_data,
+            Full("it is on the disk of the data, which is nearly full".into())
+        );
+        let (free, all) = (size(room.free), size(room.size));
+        ensure!(
+            !room.lacks(0),
+            Full(format!(
+                "the repository is full ({free} of {all} are left for the WAL)"
+            ))
+        );
+        Ok(())
     }
 }
 
-/// Ends only with an error.
-async fn until_crowded(dir: &Path) -> Result<()> {
-    loop {
-        let asked = dir.to_owned();
-        if !blocking(move || Ok(has_room(&asked, 0)?)).await? {
-            bail!(
-                "it is on the disk of the data, which is nearly full. Free space, lower garden.backup.keep, or move the repository"
-            );
-        }
-        tokio::time::sleep(ROOM_EVERY).await;
-    }
-}
+/// A backup would take the reserve of a file system.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}. Free space, lower garden.backup.keep, or move the repository")]
+struct Full(String);

@@ -12,6 +12,7 @@ mod backlog;
 mod claim;
 mod conf;
 mod copy;
+mod expire;
 mod failure;
 pub mod gate;
 mod make;
@@ -22,6 +23,7 @@ mod restore;
 mod run;
 mod settings;
 mod survey;
+mod verify;
 
 pub use copy::Progress;
 pub use settings::{ARCHIVE_TIMEOUT, is_gate, supply};

@@ -1,13 +1,15 @@
 //! Reads the condition of the backups, and keeps the logbook.
 
+use super::copy::path_option;
 use super::read::{self, File};
-use super::{Repository, failure};
+use super::{Repository, blocking, failure, notes};
 use crate::clock;
-use anyhow::Result;
-use garden_backup::logbook::Logbook;
+use anyhow::{Result, anyhow, ensure};
+use garden_backup::logbook::{Entry, Logbook};
 use garden_backup::shelf::Shelf;
 use garden_backup::{Catalog, Survey};
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use tokio_util::sync::CancellationToken;
 
 /// The file with the [`Logbook`]. It lies beside [`read::RECORD`]. It is a file of its own, because the repository has
@@ -28,6 +30,71 @@ impl Repository {
         }
         survey.judge(clock::wall());
         Ok(survey)
+    }
+
+    /// The backups and their condition, for the writer, and the logbook as it is stored. The manifests of new backups
+    /// are read, unless `known` has them.
+    ///
+    /// # Errors
+    /// When the repository or its logbook cannot be read.
+    pub async fn examine(
+        &self,
+        known: &Logbook,
+        cancel: &CancellationToken,
+    ) -> Result<(Survey, Logbook)> {
+        let (mut survey, stored) = tokio::try_join!(self.files(cancel), self.logbook(cancel))?;
+        survey.logbook = stored.clone();
+        for label in survey.unexamined() {
+            let found = match known.backups.get(&label) {
+                Some(entry) => Ok(entry.tablespaces.clone()),
+                None => self.confirmed_manifest(&label, cancel).await?,
+            };
+            match found {
+                Ok(tablespaces) => drop(survey.logbook.backups.insert(
+                    label,
+                    Entry {
+                        tablespaces,
+                        ..Entry::default()
+                    },
+                )),
+                Err(_) => drop(survey.unreadable.insert(label)),
+            }
+        }
+        survey.judge(clock::wall());
+        Ok((survey, stored))
+    }
+
+    /// Replaces the logbook. The cluster must be the writer.
+    ///
+    /// # Errors
+    /// When the repository does not have it afterwards.
+    pub async fn store_logbook(
+        &self,
+        logbook: &Logbook,
+        data_dir: PathBuf,
+        cancel: &CancellationToken,
+    ) -> Result<()> {
+        let (home, text) = (self.home.clone(), serde_json::to_string(logbook)?);
+        blocking(move || notes::write(&home, LOGBOOK, Some(&text))).await?;
+        let mut call = self
+            .request(&["archive-push", "--no-archive-async"])
+            .await?;
+        call.tool = call
+            .tool
+            .arg(path_option("pg1-path", &data_dir))
+            .arg(self.home.join(LOGBOOK));
+        let pushed = call.text(cancel).await;
+        pushed.map_err(|error| {
+            anyhow!(
+                "cannot write to the repository {}: {error:#}",
+                self.location
+            )
+        })?;
+        ensure!(
+            self.logbook(cancel).await? == *logbook,
+            "the repository has not kept {LOGBOOK}"
+        );
+        Ok(())
     }
 
     /// The catalog and the files. A backup that ends meanwhile has its files before it is listed.
@@ -55,7 +122,7 @@ impl Repository {
     }
 
     /// The OIDs of a backup's tablespaces, or why pgBackRest cannot read its manifest.
-    pub(super) async fn manifest(
+    async fn manifest(
         &self,
         label: &str,
         cancel: &CancellationToken,
@@ -68,6 +135,20 @@ impl Repository {
             .map_err(|error| self.unreadable(error))?;
         let found = Catalog::tablespaces(&json.unwrap_or_default());
         Ok(found.map_err(|said| failure::explain(&said, &call.secrets)))
+    }
+
+    /// [`Self::manifest`], whose failure counts only if it recurs after the repository has responded.
+    pub(super) async fn confirmed_manifest(
+        &self,
+        label: &str,
+        cancel: &CancellationToken,
+    ) -> Result<Result<BTreeSet<u32>, String>> {
+        let found = self.manifest(label, cancel).await?;
+        if found.is_ok() {
+            return Ok(found);
+        }
+        self.catalog(cancel).await?;
+        self.manifest(label, cancel).await
     }
 
     /// Whether a backup has tablespaces.

@@ -66,6 +66,7 @@ impl Service {
         has_backup
             && server.is_some_and(|server| !server.awaits_handover(&self.ctx))
             && !self.maker.is_running()
+            && !self.keeper.is_expiring()
             && !self.store.in_procedure
     }
 

@@ -5,10 +5,10 @@ use super::{Service, described, reading};
 use crate::backup::repository::Progress;
 use crate::clock;
 use crate::postgres::PgContext;
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use garden_backup::due::Schedules;
 use garden_backup::record::Record;
-use garden_backup::{Access, Attempt, Catalog, Kind, Running, Work};
+use garden_backup::{Access, Attempt, Kind, Running, Work};
 use garden_client::etcd::EtcdClient;
 use garden_report::rest::Published;
 use proto::time::WallTime;
@@ -30,8 +30,8 @@ pub(super) struct Maker {
 
 struct Making {
     shown: watch::Receiver<Running>,
-    /// Gives the new backup's label, and the catalog with it; `None` after an interruption.
-    job: Job<Option<(String, Catalog)>>,
+    /// Gives the new backup's label; `None` after an interruption.
+    job: Job<Option<String>>,
 }
 
 impl Maker {
@@ -67,26 +67,20 @@ async fn back_up(
     kind: Kind,
     shown: watch::Sender<Running>,
     cancel: &CancellationToken,
-) -> Result<(String, Catalog)> {
+) -> Result<String> {
     let repository = reading::open(&ctx.config())?;
     let access = repository.claim(&ctx, &etcd, false, cancel).await?;
     ensure!(
         access == Access::Writes,
         "this cluster does not write to the repository"
     );
-    let before = repository.catalog(cancel).await?;
     let progress = |progress: Progress| {
         shown.send_modify(|shown| {
             shown.done_bytes = progress.done_bytes;
             shown.total_bytes = Some(progress.total_bytes);
         });
     };
-    repository.backup(&ctx, kind, &progress, cancel).await?;
-    let catalog = repository.catalog(cancel).await?;
-    let new = catalog.backups.last();
-    let new = new.filter(|new| before.backups.iter().all(|old| old.label != new.label));
-    let new = new.context("pgBackRest reports success, but the repository has no new backup")?;
-    Ok((new.label.clone(), catalog))
+    repository.backup(&ctx, kind, &progress, cancel).await
 }
 
 impl Service {
@@ -96,8 +90,7 @@ impl Service {
             full: self.config.backup.full,
             incremental: self.config.backup.incremental,
         };
-        let newest = coverage.usable.last().map(|backup| backup.start);
-        schedules.next(coverage.base.zip(newest), server.since, clock::wall())
+        schedules.due(coverage, server.since, clock::wall())
     }
 
     pub(super) fn running_backup(&self) -> Option<Running> {
@@ -130,17 +123,17 @@ impl Service {
         }
     }
 
-    fn end_backup(&mut self, id: u64, result: Result<(String, Catalog)>) {
+    fn end_backup(&mut self, id: u64, result: Result<String>) {
         let (backup, error) = match result {
-            Ok((label, catalog)) => {
+            Ok(label) => {
                 tracing::info!("backup {label} is complete");
-                self.reader.backed_up(catalog);
+                self.reader.list_again();
                 (Some(label), None)
             }
             Err(error) => {
                 let text = described(&error);
                 tracing::warn!("the backup has failed: {text}");
-                // The cluster may have lost the repository, or only the expiry may have failed.
+                // The cluster may have lost the repository.
                 self.reader.look_again();
                 (None, Some(text))
             }
@@ -156,7 +149,8 @@ impl Service {
     }
 
     pub(super) fn start_backup(&mut self) {
-        let is_free = !self.maker.is_running() && !self.store.in_procedure;
+        let is_free =
+            !self.maker.is_running() && !self.keeper.is_expiring() && !self.store.in_procedure;
         let archives = self.primary.server().is_some_and(|server| server.archives);
         if !is_free || !archives || !self.reader.is_settled() || must_yield(&self.status) {
             return;
@@ -168,7 +162,7 @@ impl Service {
         if due.is_none() {
             self.maker.retry_now();
         }
-        let has_base = self.coverage.as_ref().is_some_and(|c| c.base.is_some());
+        let has_base = self.coverage.as_ref().is_some_and(|c| c.last.is_some());
         let (id, kind) = match (order, due) {
             (Some(order), _) if has_base => (order.id, order.kind),
             (Some(order), _) => (order.id, Kind::Full),

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!  leader    claim ─▶ list the repository ─▶ what is due? ─▶ backup
+//!                                                 ├─▶ verification, expiry
 //!                                                 └─▶ assign the trial in /backup ─▶ a standby restores and checks
 //! ```
 //!
@@ -21,10 +22,12 @@ mod reading;
 mod requests;
 mod store;
 mod trial;
+mod upkeep;
 
 pub use handle::{Handle, Refusal, Request};
 
 use crate::alarm::Alarm;
+use crate::clock;
 use crate::lease::Etcd;
 use crate::lease::peers::Peers;
 use crate::postgres::PgContext;
@@ -62,6 +65,7 @@ struct Service {
     primary: primary::Primary,
     reader: reading::Reader,
     maker: make::Maker,
+    keeper: upkeep::Keeper,
     director: assign::Director,
     runner: trial::Runner,
     /// What the backups are good for; `None` unless this is the primary of a writing cluster, and has listed them.
@@ -87,6 +91,7 @@ pub(crate) fn spawn(
         primary: Default::default(),
         reader: Default::default(),
         maker: Default::default(),
+        keeper: Default::default(),
         director: Default::default(),
         runner: Default::default(),
         coverage: None,
@@ -168,10 +173,12 @@ impl Service {
         if is_new || (&old.repository, &old.stanza) != (&new.repository, &new.stanza) {
             self.reader.start_over();
             self.maker.cancel();
+            self.keeper = Default::default();
         }
         if old != new {
             self.reader.look_again();
             self.maker.retry_now();
+            self.keeper.retry_now();
         }
         if is_configured {
             let subject = self.primary.lineage().map(|lineage| {
@@ -185,9 +192,11 @@ impl Service {
 
     async fn work(&mut self) {
         self.collect_backup().await;
+        self.collect_upkeep();
         self.read().await;
-        let coverage = self.primary.lineage().and_then(|l| self.reader.coverage(l));
+        let coverage = self.judge();
         self.set_coverage(coverage);
+        self.start_upkeep();
         self.start_backup();
         self.direct_trial().await;
         self.run_trial().await;
@@ -210,16 +219,13 @@ impl Service {
     /// When the next trial is due. With a repository, it needs a usable backup.
     fn next_trial(&self) -> Option<WallTime> {
         let (server, record) = (self.primary.server()?, &self.store.record);
-        let (first, backed_up) = match &self.config.backup.repository {
-            Some(_) => {
-                let usable = &self.coverage.as_ref()?.usable;
-                (usable.first()?.stop, Some(usable.last()?.stop))
-            }
-            None if self.is_configured() => (assign::after_grace(server.since), None),
-            None => return None,
-        };
+        let now = clock::wall();
         let (schedule, history) = (self.config.backup.verify, &server.lineage.history);
-        due::trial(schedule, record, history, first, backed_up)
+        if self.config.backup.repository.is_some() {
+            return self.upkeep()?.trial(history, now);
+        }
+        let first = assign::after_grace(server.since);
+        due::trial(schedule, record, history, first, None, now).filter(|_| self.is_configured())
     }
 
     /// Whether the primary does not archive, and the operator's own setting would outlast a restart.
@@ -247,6 +253,7 @@ impl Service {
             repository: settings.repository.as_ref().map(ToString::to_string),
             restore_method: self.config.commands.restore_method.is_some(),
             check: settings.check,
+            same_disk: settings.same_disk,
             awaits_restart: has_repository && server.is_some_and(|server| !server.archives),
             archive_mode_is_off: self.is_archive_mode_off(),
             own_archive_command: settings.is_wanted
@@ -262,16 +269,21 @@ impl Service {
             return state;
         }
         self.reader.describe(&mut state);
+        self.describe_upkeep(&mut state);
         if let Some(coverage) = coverage {
             state.abandoned.clone_from(&coverage.abandoned);
             state.gap.clone_from(&coverage.gap);
-            state.restorable = coverage.restorable(server.and_then(|server| server.archived_at));
+            state.restorable =
+                coverage.restorable(server.and_then(|server| server.archived_at), clock::wall());
         }
-        let oldest = coverage.and_then(|it| Some(it.usable.first()?.stop));
+        let oldest = coverage.and_then(Coverage::oldest);
         State {
             next_backup: self.next_backup().map(|(at, _)| at),
             next_trial: self.next_trial(),
-            running: self.running_backup().or_else(|| self.running_trial()),
+            running: self
+                .running_backup()
+                .or_else(|| self.running_trial())
+                .or_else(|| self.running_verification()),
             last_backup_attempt: self.maker.last_attempt(record),
             last_trial: record.last_trial.clone(),
             last_proved: match server {

@@ -16,6 +16,7 @@ use proto::core::seen::SqlSample;
 use proto::ids::SystemId;
 use proto::time::{MonoTime, WallTime};
 use proto::wal::{Lsn, Timeline, TimelineHistory};
+use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 use std::time::Duration;
@@ -72,6 +73,7 @@ struct Files {
     oldest: Option<WallTime>,
     /// The last archived segment, and when it was written.
     last: Option<(WalFile, WallTime)>,
+    tablespaces: BTreeSet<u32>,
     free_bytes: u64,
 }
 
@@ -90,7 +92,11 @@ impl Files {
         let first = own.filter_map(|file| file.segment).next();
         let last = last.filter(|last| first.is_none() || last.segment < first);
         let disk = nix::sys::statvfs::statvfs(&data_dir.join("pg_wal"))?;
+        let links = std::fs::read_dir(data_dir.join("pg_tblspc"))?.flatten();
         Ok(Self {
+            tablespaces: links
+                .filter_map(|link| link.file_name().to_str()?.parse().ok())
+                .collect(),
             waiting: ready.iter().filter_map(|file| file.segment).count() as u64,
             first,
             oldest: ready.first().copied().and_then(written),
@@ -117,6 +123,7 @@ impl Server {
                 system,
                 history,
                 segment_bytes: row.try_get::<_, i64>(1).ok()?.unsigned_abs().max(1),
+                tablespaces: BTreeSet::new(),
             },
             archives: row.try_get(0).ok()?,
             has_own_command: false,
@@ -164,6 +171,7 @@ impl Server {
         }
         self.waiting_bytes = files.waiting.saturating_mul(size);
         self.free_bytes = files.free_bytes;
+        self.lineage.tablespaces.clone_from(&files.tablespaces);
         let since = self.fails_since.or(files.oldest);
         self.fails_since = since.filter(|_| fails && files.oldest.is_some());
         self.full_in = self

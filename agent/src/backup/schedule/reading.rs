@@ -11,7 +11,8 @@ use crate::clock;
 use anyhow::{Context, Result};
 use garden_backup::catalog::Dropped;
 use garden_backup::coverage::{Contents, Coverage, Lineage};
-use garden_backup::{Access, Catalog, State};
+use garden_backup::logbook::Logbook;
+use garden_backup::{Access, State};
 use garden_config::AgentConfig;
 use proto::ids::{Revision, SystemId};
 use proto::time::WallTime;
@@ -45,11 +46,13 @@ pub(super) struct Reader {
     claimed: Option<Result<WallTime, String>>,
     /// The revision of the token and the leader's timeline, which a standby keeps beside its data.
     followed: (Option<Revision>, Option<Timeline>),
-    listing: Option<Job<Contents>>,
+    listing: Option<Job<(Contents, Logbook)>>,
     next_listing: Timer,
     /// The error of the last listing.
     unlisted: Option<String>,
     contents: Option<(WallTime, Contents)>,
+    /// The logbook as that listing has found it.
+    stored: Logbook,
     dropped: Option<Dropped>,
     /// Whether archiving fails, and whether former leaders owe WAL.
     trouble: (bool, bool),
@@ -61,25 +64,42 @@ pub(super) fn open(config: &AgentConfig) -> Result<Repository> {
     Repository::of(config)?.context("garden.backup.repository is not set")
 }
 
-async fn list(
+/// Reads the repository, and returns also its logbook as it is stored. `own` is the writer's system, and how far that has
+/// archived. `known` saves reading manifests again.
+pub(super) async fn list(
     config: &AgentConfig,
     own: Option<(SystemId, Lsn)>,
-    dropped: Option<Dropped>,
+    known: &Logbook,
     cancel: &CancellationToken,
-) -> Result<Contents> {
+) -> Result<(Contents, Logbook)> {
     let repository = open(config)?;
-    let mut contents = Contents {
-        dropped,
-        catalog: repository.catalog(cancel).await?,
-        ..Contents::default()
+    let Some((system, archived)) = own else {
+        let survey = repository.survey(cancel).await?;
+        let stored = survey.logbook.clone();
+        return Ok((
+            Contents {
+                survey,
+                ..Contents::default()
+            },
+            stored,
+        ));
     };
-    if let Some((system, archived)) = own {
-        contents.archived = archived;
-        contents.timelines = repository.timelines_of(system, cancel).await?;
-        let owner = repository.owner(cancel).await?;
-        contents.complete_since = owner.and_then(|owner| owner.complete_since);
-    }
-    Ok(contents)
+    let ((survey, stored), owner) =
+        tokio::try_join!(repository.examine(known, cancel), repository.owner(cancel))?;
+    let owner = owner.unwrap_or_default();
+    let contents = Contents {
+        timelines: repository
+            .timelines_in(&survey.catalog, system, cancel)
+            .await?,
+        room: repository.room(config.postgresql.data_dir.clone()).await?,
+        survey,
+        writer: owner.token,
+        inherited_days: owner.inherited_days,
+        complete_since: owner.complete_since,
+        archived,
+        dropped: None,
+    };
+    Ok((contents, stored))
 }
 
 impl Reader {
@@ -99,18 +119,28 @@ impl Reader {
     }
 
     /// Lists at once. A listing that is running may be outdated.
-    fn list_again(&mut self) {
+    pub fn list_again(&mut self) {
         (self.listing, self.next_listing) = Default::default();
         let [next, running, _] = &mut self.waiters;
         next.append(running);
     }
 
-    /// Takes the catalog from after a backup.
-    pub fn backed_up(&mut self, catalog: Catalog) {
-        if let Some((at, contents)) = &mut self.contents {
-            (*at, contents.catalog) = (clock::wall(), catalog);
-        }
-        self.list_again();
+    /// The last listing, if this cluster is the writer.
+    pub fn contents(&self) -> Option<&Contents> {
+        let (_, contents) = self.contents.as_ref()?;
+        (self.access == Access::Writes && !contents.writer.is_empty()).then_some(contents)
+    }
+
+    /// The same, with the logbook as it is stored.
+    pub fn contents_mut(&mut self) -> Option<(&mut Contents, &Logbook)> {
+        Some((&mut self.contents.as_mut()?.1, &self.stored))
+    }
+
+    /// All that is known about the backups.
+    pub fn logbook(&self) -> Logbook {
+        self.contents()
+            .map(|it| it.survey.logbook.clone())
+            .unwrap_or_default()
     }
 
     /// Replies when a listing that begins after now has ended. A failed claim is repeated first, because its error
@@ -136,9 +166,12 @@ impl Reader {
     }
 
     pub fn coverage(&self, lineage: &Lineage) -> Option<Coverage> {
-        let writes = self.access == Access::Writes;
-        let (_, contents) = self.contents.as_ref().filter(|_| writes)?;
-        Some(Coverage::of(lineage, contents, self.dropped.as_ref()))
+        Some(Coverage::of(
+            lineage,
+            self.contents()?,
+            self.dropped.as_ref(),
+            clock::wall(),
+        ))
     }
 
     pub fn describe(&self, state: &mut State) {
@@ -148,7 +181,8 @@ impl Reader {
         match &self.contents {
             Some((at, contents)) => {
                 state.read_at = Some(*at);
-                state.backups.clone_from(&contents.catalog.backups);
+                state.backups.clone_from(&contents.survey.catalog.backups);
+                state.room = contents.room;
             }
             None if !state.leads => state.read_at = self.claimed.clone().and_then(Result::ok),
             None => {}
@@ -199,7 +233,8 @@ impl Reader {
         let [_, running, done] = &mut self.waiters;
         done.append(running);
         match result {
-            Ok(contents) => {
+            Ok((contents, stored)) => {
+                self.stored = stored;
                 self.next_listing.set(LIST_EVERY);
                 (self.contents, self.unlisted) = (Some((clock::wall(), contents)), None);
             }
@@ -299,6 +334,7 @@ impl Service {
         let (reader, server) = (&mut self.reader, self.primary.server());
         let is_wanted = reader.next_listing.is_due() || !reader.waiters[0].is_empty();
         let is_early = reader.claimed.is_none()
+            || self.keeper.is_expiring()
             || (reader.claiming.is_some() && matches!(reader.claimed, Some(Err(_))))
             || server.is_some_and(|server| server.awaits_handover(&self.ctx));
         if !is_wanted || is_early || reader.listing.is_some() {
@@ -309,9 +345,16 @@ impl Service {
         let is_passed = |dropped: &Dropped| server.is_none_or(|server| server.has_passed(dropped));
         let dropped = reader.dropped.clone().filter(is_passed);
         let own = own.map(|server| (server.lineage.system, server.archived));
-        let config = self.config.clone();
+        let (config, known) = (self.config.clone(), reader.logbook());
         reader.listing = Some(Job::spawn(&self.wake, LIMIT, |cancel| async move {
-            list(&config, own, dropped, &cancel).await
+            let (contents, stored) = list(&config, own, &known, &cancel).await?;
+            Ok((
+                Contents {
+                    dropped,
+                    ..contents
+                },
+                stored,
+            ))
         }));
         let [next, running, _] = &mut reader.waiters;
         running.append(next);

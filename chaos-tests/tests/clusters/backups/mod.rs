@@ -8,3 +8,4 @@ mod reports;
 mod repository;
 mod service;
 mod stalled_archive;
+mod upkeep;

@@ -122,24 +122,22 @@ fn one_setting_and_two_commands_lead_to_a_proved_backup() {
         let cluster = prepared(2)?;
         start(&cluster).await?;
         let (leader, standby) = (cluster.member(0)?, cluster.member(1)?);
-        shell(&leader.dir, "mkdir -m 500 forbidden; mkdir shared")?;
-        let set = async |name: &str| {
-            let setting = format!(
-                "garden.backup.repository={}",
-                leader.dir.join(name).display()
-            );
+        shell(&leader.dir, "mkdir -m 500 forbidden")?;
+        let share = chaos_tests::backups::Share::new(&cluster, "shared", 200)?;
+        let set = async |dir: &std::path::Path| {
+            let setting = format!("garden.backup.repository={}", dir.display());
             let (status, said) = cluster
                 .ctl(&["edit-config", "--force", "-s", &setting])
                 .await?;
             println!("{said}");
             anyhow::Ok((status.code(), said))
         };
-        let (code, said) = set("forbidden").await?;
+        let (code, said) = set(&leader.dir.join("forbidden")).await?;
         ensure!(
             code == Some(1) && said.contains("node1 cannot use the repository"),
             "{said}"
         );
-        let (code, said) = set("shared").await?;
+        let (code, said) = set(&share.0).await?;
         ensure!(
             code == Some(0) && said.contains("Next, run `gardenctl roll`"),
             "{said}"

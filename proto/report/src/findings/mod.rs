@@ -4,8 +4,10 @@
 //! to `false` has no backup, and no finding says so.
 
 mod reply;
+mod repository;
 
 pub use reply::{Replies, Reply};
+pub use repository::{damage, upkeep};
 
 use crate::rest::progress::{size, time};
 use crate::text::utc;
@@ -46,7 +48,7 @@ pub enum Topic {
     BackupFailed,
     /// The last trial restore has failed.
     TrialFailed,
-    /// The last backup has copied pages with wrong checksums.
+    /// The last backup has copied pages with wrong checksums, or a backup cannot be restored.
     Damaged,
     /// The archive lacks WAL.
     Gap,
@@ -62,6 +64,16 @@ pub enum Topic {
     Differs,
     /// WAL that cannot be archived fills the disk.
     Disk,
+    /// The repository has no room for the next backup.
+    Full,
+    /// The repository is on the disk of the leader's data.
+    SameDisk,
+    /// Backups do not expire as the settings say.
+    Expiry,
+    /// The newest backup is dated in the future.
+    Clock,
+    /// A setting is ignored.
+    Ignored,
     /// The repository has not been read yet, so the other findings may be incomplete.
     Unchecked,
 }
@@ -83,6 +95,11 @@ impl Topic {
             Self::Reader => "reader",
             Self::Differs => "differs",
             Self::Disk => "disk",
+            Self::Full => "full",
+            Self::SameDisk => "same-disk",
+            Self::Expiry => "expiry",
+            Self::Clock => "clock",
+            Self::Ignored => "ignored",
             Self::Unchecked => "unchecked",
         }
     }
@@ -184,6 +201,7 @@ pub fn of_leader(
     now: WallTime,
 ) -> Vec<Finding> {
     let mut found = Vec::from_iter(disk(state));
+    found.extend(repository::full(state));
     let is_read =
         state.read_at.is_some() && (is_standby_cluster || state.access != Access::Unknown);
     if let Some(obstacle) = obstacle(name, state) {
@@ -204,8 +222,9 @@ pub fn of_leader(
                 .then(|| Finding::new(Topic::Missing, fact, action)),
         );
     } else {
-        found.extend(gap(state, now));
+        found.extend(damage(state, now));
         found.extend(damaged(state));
+        found.extend(upkeep(state, now));
         found.extend(backup_failed(state));
         found.extend(trial_failed(state));
         found.extend(lack(state, now).filter(|_| state.check));
@@ -280,7 +299,8 @@ fn disk(state: &State) -> Option<Finding> {
     Some(Finding::new(Topic::Disk, fact, action).urgent_if(seconds < SOON))
 }
 
-/// A day after a backup has followed the gap, only the [`summary`] mentions it, because nothing can be done.
+/// A day after a backup has followed the gap, only the [`summary`] mentions it, because nothing can be done. A damaged
+/// file is reported until it is removed.
 fn gap(state: &State, now: WallTime) -> Option<Finding> {
     let is_recent = state
         .restorable
@@ -288,13 +308,16 @@ fn gap(state: &State, now: WallTime) -> Option<Finding> {
     let gap = state
         .gap
         .as_ref()
-        .filter(|gap| !gap.has_backup_after || is_recent)?;
+        .filter(|gap| !gap.has_backup_after || is_recent || gap.is_damage)?;
     let fact = format!(
         "the archive has a gap after the backup of {}, which no restore can pass: {}",
         utc(gap.at),
         gap.cause
     );
     let action = match gap.has_backup_after {
+        true if gap.is_damage => {
+            "Later times can be restored. Check the repository's storage, and remove that file to end this finding"
+        }
         true => "A backup has been made since, so later commits can be restored again",
         false => {
             "Later commits cannot be restored until a new backup has succeeded: `gardenctl backup now`"
@@ -318,7 +341,7 @@ pub fn damaged(state: &State) -> Option<Finding> {
         "the backup {} has copied pages with wrong checksums from the leader",
         backup.label
     );
-    let action = "Keep the earlier backups. Check the leader's disk and tables, and make a full backup from an undamaged member";
+    let action = "The last sound backup does not expire, and restores use it. Check the leader's disk and tables, and make a full backup from an undamaged member";
     Some(Finding::new(Topic::Damaged, fact, action).urgent_if(true))
 }
 
@@ -425,6 +448,8 @@ pub fn summary(state: &State) -> String {
         (None, Some(_)) => String::from("nothing is restorable"),
         (None, None) => return format!("{repository} has not been read"),
     };
+    let checked = state.read_at.map(|at| format!("; checked at {}", utc(at)));
+    let checked = checked.unwrap_or_default();
     match (
         &state.access,
         state.read_at.filter(|_| state.error.is_some()),
@@ -433,9 +458,23 @@ pub fn summary(state: &State) -> String {
         (Access::Reads { owner }, _) => {
             format!("the cluster {owner} writes to {repository}, and this one only reads")
         }
-        _ if state.gap.is_some() => format!("{period}; {proved}; the archive has a gap"),
-        _ => format!("{period}; {proved}"),
+        _ if state.gap.is_some() => format!("{period}; {proved}; the archive has a gap{checked}"),
+        _ => format!("{period}; {proved}{checked}"),
     }
+}
+
+/// What the last verification has read, without a final full stop.
+pub fn verification(state: &State) -> Option<String> {
+    let last = state.last_verification.as_ref()?;
+    let what = match last.is_whole {
+        true => "All files of the repository were",
+        false => "A share of the repository's files was",
+    };
+    Some(format!(
+        "{what} verified at {}, in {}",
+        utc(last.at),
+        time(last.seconds)
+    ))
 }
 
 /// The backup or trial restore that is running, with its progress.

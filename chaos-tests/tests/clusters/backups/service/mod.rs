@@ -127,7 +127,7 @@ mod quick {
     }
 
     #[test]
-    fn a_damaged_backup_fails_the_trial_until_there_is_a_new_one() {
+    fn a_damaged_backup_fails_the_trial_and_is_replaced() {
         cluster_test("damaged_backup", async {
             let cluster = backups::backed_up(builder(1)?).await?;
             let leader = cluster.member(0)?;
@@ -153,8 +153,8 @@ mod quick {
                 let answer = leader.ask("POST", path, Some(&body)).await?;
                 ensure!(answer.status == status, "{path}: {answer:?}");
             }
-            request(leader, "/backup", json!({"kind": "full"})).await?;
             let state = state_until(leader, "a proof", |s| s["last_proved"].is_u64()).await?;
+            ensure!(state["backups"][0]["flaw"] == "corrupt", "{state}");
             ensure!(
                 state["last_trial"]["backup"] == state["backups"][1]["label"],
                 "{state}"
