@@ -12,6 +12,7 @@ jobs:
       matrix:
         options:
           - models
+          - backup-model
           - schedules
           - new-schedules
           - properties

@@ -21,7 +21,7 @@ changed_table=(
     'proto/src/dcs/* | package:garden-proto behaviour simulated offline drivers:real_etcd::store long:upgrades long:patroni'
     'proto/src/procedure/* | package:garden-proto procedures clusters:procedures long:procedures'
     'proto/src/* | package:garden-proto behaviour procedures simulated offline clusters:bootstrap long:schedules long:clusters'
-    'proto/backup/* | package:garden-backup programs:proto/backup offline drivers:ctl_runs::backup clusters:backups::service clusters:backups::reports long:backups'
+    'proto/backup/* | package:garden-backup programs:proto/backup offline drivers:ctl_runs::backup clusters:backups::service clusters:backups::reports long:backup-model long:backups'
     'proto/report/* | package:garden-report offline simulated:advice drivers:ctl_runs::commands clusters:doctor long:monitoring long:openapi long:pages'
 
     # gardenctl.

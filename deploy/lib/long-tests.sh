@@ -9,7 +9,7 @@ declare -A long_groups=(
 )
 long_groups[containers]="stack-hosts ${long_groups[stack-deployment]} stack-services stack-faults stack-operations packages package-pages debian-13"
 # shellcheck disable=SC2034,SC2206 # for that script; the groups are split on purpose
-long_parts=(models schedules ${long_groups[seeds]} drivers clusters guarantees procedures backups sites monitoring patroni pages upgrades
+long_parts=(models backup-model schedules ${long_groups[seeds]} drivers clusters guarantees procedures backups sites monitoring patroni pages upgrades
     ${long_groups[containers]} manifests kubernetes openapi dependencies workflows)
 
 # The exit status of a part that cannot run on this machine.
@@ -36,6 +36,8 @@ long_tests_of() {
 }
 
 long_models() { long_tests_of models 'all()'; }
+
+long_backup_model() { long_tests_of years 'all()' --success-output final; }
 
 long_schedules() { long_tests_of simulated 'not test(new_seeds)' --success-output final; }
 
