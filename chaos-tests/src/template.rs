@@ -146,7 +146,7 @@ fn postgresql(port: u16, dir: &Path, bin_dir: &Path) -> Value {
 }
 
 /// Applies a change. Mappings are merged, other values are replaced, and null changes nothing.
-pub(crate) fn overlay(onto: &mut Value, from: &Value) {
+pub fn overlay(onto: &mut Value, from: &Value) {
     match (onto, from) {
         (_, Value::Null) => {}
         (Value::Object(onto), Value::Object(from)) => {

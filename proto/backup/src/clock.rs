@@ -1,6 +1,7 @@
 //! What follows from the dates of backups, although a wrong clock may have written some of them.
 //!
 //! The worst case: a clock that steps forward twice within the retention, and stays wrong, looks like time that passes.
+//! A clock that is wrong only between two backups is not noticed.
 
 use proto::time::WallTime;
 
@@ -12,36 +13,27 @@ pub fn is_future(time: WallTime, now: WallTime) -> bool {
     now.millis_until(time) > SKEW
 }
 
-/// For each of these times, which are in the order of their events, whether it is wrong: it is in the future, or some
-/// longest ascending sequence does without it.
+/// For each of these times, which are in the order of their events, whether it is wrong.
+///
+/// Where the times step back, one side is wrong. It is the later side if that leaps forward again, as a clock does that
+/// was behind and is corrected. Otherwise the earlier side was ahead.
 pub fn misdated(times: &[WallTime], now: WallTime) -> Vec<bool> {
-    let mut wrong = Vec::from_iter(times.iter().map(|time| is_future(*time, now)));
-    let past = Vec::from_iter((0..times.len()).filter(|index| !wrong[*index]));
-    let follows = |a: usize, b: usize| !is_future(times[a], times[b]);
-    if past.is_sorted_by(|a, b| follows(*a, *b)) {
-        return wrong;
-    }
-    let up_to = longest(&past, follows);
-    let backwards = Vec::from_iter(past.iter().rev().copied());
-    let from = longest(&backwards, |a, b| follows(b, a));
-    let best = up_to.iter().max().copied().unwrap_or_default();
-    let places = up_to.iter().zip(from.iter().rev());
-    let places = Vec::from_iter(places.map(|(a, b)| (a + b - 1 == best).then_some(a)));
-    for (index, place) in past.into_iter().zip(&places) {
-        wrong[index] = place.is_none() || places.iter().filter(|it| *it == place).count() > 1;
+    let all = [times, &[now]].concat();
+    let mut wrong = vec![false; times.len()];
+    for step in (1..all.len()).filter(|at| is_future(all[at - 1], all[*at])) {
+        let (high, low) = (all[step - 1], all[step]);
+        let back = (step..all.len()).find(|at| !is_future(high, all[*at]));
+        let is_leap = |at: &usize| all[at - 1].millis_until(all[*at]) >= low.millis_until(high) / 2;
+        let ahead = all[..step]
+            .iter()
+            .rev()
+            .take_while(|it| is_future(**it, low));
+        let side = back
+            .filter(is_leap)
+            .map_or(step - ahead.count()..step, |back| step..back);
+        wrong[side].fill(true);
     }
     wrong
-}
-
-/// For each item, the length of the longest ascending sequence that ends with it.
-fn longest(items: &[usize], follows: impl Fn(usize, usize) -> bool) -> Vec<usize> {
-    let mut lengths: Vec<usize> = Vec::new();
-    for item in items {
-        let earlier = items.iter().zip(&lengths);
-        let fitting = earlier.filter(|(before, _)| follows(**before, *item));
-        lengths.push(fitting.map(|(_, length)| *length).max().unwrap_or(0) + 1);
-    }
-    lengths
 }
 
 /// How many milliseconds have surely passed since the first of these times. One step of a clock lengthens one interval
@@ -70,8 +62,8 @@ mod tests {
             (&[1, 2, 367], 3, "..x"),
             (&[1, 367, 368, 369, 5], 5, ".xxx."),
             (&[1, 2, -362, 4], 4, "..x."),
-            (&[1, -363, 3], 3, "xx."),
-            (&[1, 2, 367, 4, 5], 400, "..x.."),
+            (&[1, -363, -362], 4, ".xx"),
+            (&[1, 2, 22, 4, 12, 20, 28], 29, "..x...."),
         ];
         for (dates, now, expected) in cases {
             let wrong = misdated(&days(dates), WallTime(now * DAY));

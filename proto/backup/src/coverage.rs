@@ -5,6 +5,7 @@
 //! damaged, until a verification has read it.
 
 use crate::catalog::{ArchivedTimeline, Backup, Dropped, Kind};
+use crate::choice::replacement::is_restore;
 use crate::choice::{Base, starts};
 use crate::room::Room;
 use crate::state::{Gap, Restorable};
@@ -13,7 +14,7 @@ use jiff::Timestamp;
 use proto::archive::{Ledger, WalFile};
 use proto::ids::SystemId;
 use proto::time::WallTime;
-use proto::wal::{Lsn, Timeline, TimelineHistory};
+use proto::wal::{Lsn, Switch, Timeline, TimelineHistory};
 use std::collections::BTreeSet;
 use std::ops::Range;
 
@@ -61,8 +62,8 @@ pub struct Coverage {
     /// The start of the newest full backup, and that of the newest backup, if an incremental one may build on them.
     /// Damaged pages do not count here, because the next backup would copy them again.
     pub last: Option<(WallTime, WallTime)>,
-    /// A tablespace was created after the newest backup. A copy cannot replay that.
-    pub lacks_tablespace: bool,
+    /// A tablespace or a restore has ended the period after the newest backup, so another one is due.
+    pub is_interrupted: bool,
     /// The labels of the backups outside the history.
     pub abandoned: Vec<String>,
     /// The last gap that follows a backup.
@@ -148,6 +149,24 @@ impl Lineage {
         own.collect()
     }
 
+    /// The timelines of the history before which the cluster was on a branch that it has abandoned. A restore to such a
+    /// time follows that branch, and nothing says where its WAL should end.
+    fn returns(&self, contents: &Contents) -> Vec<Timeline> {
+        let (switches, names) = (&self.history.switches, self.names());
+        let children = switches.iter().skip(1).map(|next| next.parent);
+        let has_left = |(child, switch): &(Timeline, &Switch)| {
+            contents.timelines.iter().any(|other| {
+                let last = other.last.as_ref().and_then(|it| names.parse(it)?.segment);
+                match other.timeline == switch.parent {
+                    true => is_restore(switch) && last >= Some(self.segment(switch.switch)),
+                    false => (switch.parent..*child).contains(&other.timeline) && last.is_some(),
+                }
+            })
+        };
+        let pairs = children.chain([self.history.timeline]).zip(switches);
+        pairs.filter(has_left).map(|(child, _)| child).collect()
+    }
+
     /// Those of these backups that a restore to `target`, or else to the end, would use, oldest first.
     fn starts<'a>(&self, own: &[&'a Backup], target: Option<Timestamp>) -> Vec<&'a Backup> {
         let bases = Vec::from_iter(own.iter().map(|backup| Base::from(*backup)));
@@ -191,6 +210,37 @@ impl Lineage {
     }
 }
 
+/// What ends a period although the WAL has no gap.
+struct Breaks<'a> {
+    lineage: &'a Lineage,
+    survey: &'a Survey,
+    /// See [`Lineage::returns`].
+    returns: Vec<Timeline>,
+}
+
+impl Breaks<'_> {
+    /// Whether a new tablespace, an abandoned branch or a wrong clock lies between a backup and a later one, or else
+    /// the present. A copy cannot replay the first, and a recovery to a time stops early at the last.
+    fn between(&self, first: &Backup, later: Option<&Backup>) -> bool {
+        let none = BTreeSet::new();
+        let spaces = |backup: &Backup| {
+            let entry = self.survey.logbook.backups.get(&backup.label);
+            entry.map_or(&none, |it| &it.tablespaces)
+        };
+        let timeline = later.map_or(self.lineage.history.timeline, |it| it.timeline);
+        let is_inside =
+            |label: &String| *label > first.label && later.is_none_or(|it| *label < it.label);
+        !later
+            .map_or(&self.lineage.tablespaces, spaces)
+            .is_subset(spaces(first))
+            || self
+                .returns
+                .iter()
+                .any(|it| first.timeline < *it && *it <= timeline)
+            || self.survey.misdated.iter().any(is_inside)
+    }
+}
+
 impl Coverage {
     /// `dropped` is what `wal_limit` has dropped last, which may be newer than the reading.
     pub fn of(
@@ -221,22 +271,19 @@ impl Coverage {
             let last = lineage.segment(Lsn(backup.stop_lsn.0.saturating_sub(1)));
             gap.is_none_or(|gap| gap.segments.start > last)
         };
-        let spaces = |backup: &Backup| {
-            let entry = contents.survey.logbook.backups.get(&backup.label);
-            entry.map(|it| it.tablespaces.clone()).unwrap_or_default()
+        let breaks = Breaks {
+            lineage,
+            survey: &contents.survey,
+            returns: lineage.returns(contents),
         };
         let mut timed = lineage.starts(&own, Some(Timestamp::MAX));
         timed.retain(is_whole);
-        let leads_to = |a: &&Backup, b: &&Backup| {
-            next_gap(a) == next_gap(b) && spaces(b).is_subset(&spaces(a))
-        };
+        let leads_to =
+            |a: &&Backup, b: &&Backup| next_gap(a) == next_gap(b) && !breaks.between(a, Some(b));
         let run = timed.chunk_by(leads_to).next_back().unwrap_or_default();
-        let is_open = run.last().is_some_and(|last| {
-            let is_misdated = |it: &&Backup| it.is_misdated && it.label > last.label;
-            next_gap(last).is_none()
-                && lineage.tablespaces.is_subset(&spaces(last))
-                && !own.iter().any(is_misdated)
-        });
+        let is_open = run
+            .last()
+            .is_some_and(|last| next_gap(last).is_none() && !breaks.between(last, None));
         let sound = Vec::from_iter(
             lineage
                 .starts(&own, None)
@@ -250,8 +297,7 @@ impl Coverage {
         let cut_off = own.iter().rfind(|backup| next_gap(backup).is_some());
         Self {
             last: last.map(|(full, newest)| (full.start, newest.start)),
-            lacks_tablespace: last
-                .is_some_and(|(_, it)| !lineage.tablespaces.is_subset(&spaces(it))),
+            is_interrupted: last.is_some_and(|(_, newest)| breaks.between(newest, None)),
             abandoned: others.iter().map(|backup| backup.label.clone()).collect(),
             gap: cut_off.zip(missing.last()).map(|(before, gap)| Gap {
                 at: before.stop,
@@ -444,14 +490,19 @@ mod tests {
             let entry = contents.survey.logbook.backups.entry(label.into());
             entry.or_default().tablespaces.insert(5);
         }
+        fn misdate(contents: &mut Contents, index: usize) {
+            of(contents, index).is_misdated = true;
+            let label = of(contents, index).label.clone();
+            contents.survey.misdated.insert(label);
+        }
         type Change = fn(&mut Contents);
         let cases: [(Change, _); 11] = [
             (|c| of(c, 0).flaw = Some(Flaw::Incomplete), "6-99"),
             (|c| of(c, 2).flaw = Some(Flaw::Corrupt), "4-99, due"),
             (|c| of(c, 0).has_damaged_pages = true, "6-99"),
             (|c| of(c, 2).has_damaged_pages = true, "4-99"),
-            (|c| of(c, 1).is_misdated = true, "13-99"),
-            (|c| of(c, 2).is_misdated = true, "4-6"),
+            (|c| misdate(c, 1), "13-99"),
+            (|c| misdate(c, 2), "4-6"),
             (|c| damage(c, "15-1/000000010000000000000007"), "13-99, gap"),
             (
                 |c| damage(c, "15-1/00000003000000000000000E"),

@@ -40,7 +40,7 @@ impl Schedules {
     ) -> Option<(WallTime, Kind)> {
         let since = since.min(now);
         let (at, kind) = self.next(coverage.last, since, now)?;
-        Some(match coverage.lacks_tablespace && at > now {
+        Some(match coverage.is_interrupted && at > now {
             true => (since, Kind::Incremental),
             false => (at, kind),
         })

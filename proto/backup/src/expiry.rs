@@ -48,9 +48,10 @@ fn beyond(survey: &Survey, retention: Retention, now: WallTime) -> Vec<String> {
     let ends = Vec::from_iter(all.iter().map(|backup| backup.stop));
     let counts = |backup: &Backup| backup.kind == Kind::Full && backup.flaw.is_none();
     let newest_first = all.iter().enumerate().rev().filter(|(_, it)| counts(it));
-    let is_enough = |(count, (index, _)): &(u32, (usize, &Backup))| {
+    let is_enough = |(count, (index, backup)): &(u32, (usize, &Backup))| {
         let age = clock::sure_age(&ends[*index..], now);
-        *count >= retention.full && (retention.days == 0 || age >= i64::from(retention.days) * DAY)
+        let is_old = !backup.is_misdated && age >= i64::from(retention.days) * DAY;
+        *count >= retention.full && (retention.days == 0 || is_old)
     };
     let Some((_, (index, first))) = (1..).zip(newest_first).find(is_enough) else {
         return Vec::new();

@@ -17,6 +17,8 @@ pub struct Logbook {
     pub retention: Option<Recorded>,
     /// The backups whose manifests have been read, by label.
     pub backups: BTreeMap<String, Entry>,
+    /// When the last backups have ended, by label. Those that have expired still show that a clock was wrong.
+    pub dates: BTreeMap<String, WallTime>,
     /// The segments that differ from their checksums, such as `15-1/000000010000000000000007`.
     pub damaged_wal: BTreeSet<String>,
     /// The last verification.

@@ -6,7 +6,10 @@ use crate::retention::{self, Recorded};
 use crate::shelf::Shelf;
 use crate::{Backup, Catalog, Flaw, clock};
 use proto::time::WallTime;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The logbook keeps the dates of this many backups before the oldest one.
+const EARLIER_DATES: usize = 30;
 
 /// One reading of a repository's backups.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -19,24 +22,55 @@ pub struct Survey {
     pub logbook: Logbook,
     /// The labels of the backups whose manifests could not be read.
     pub unreadable: BTreeSet<String>,
+    /// The labels of the backups that a wrong clock has dated, also of some that have expired.
+    pub misdated: BTreeSet<String>,
 }
 
 impl Survey {
     /// Sets [`Backup::flaw`] and [`Backup::is_misdated`].
     pub fn judge(&mut self, now: WallTime) {
         let backups = &self.catalog.backups;
-        let ends = Vec::from_iter(backups.iter().map(|backup| backup.stop));
+        let dates = self.dates();
+        let wrong = clock::misdated(&Vec::from_iter(dates.values().copied()), now);
+        let wrong = dates
+            .into_keys()
+            .zip(wrong)
+            .filter(|(_, is_wrong)| *is_wrong);
+        self.misdated = wrong.map(|(label, _)| label).collect();
         let incomplete = backups.iter().filter(|backup| self.is_incomplete(backup));
         let incomplete = BTreeSet::from_iter(incomplete.map(|backup| &backup.label));
         let flaws = Vec::from_iter(backups.iter().map(|backup| self.flaw(backup, &incomplete)));
-        let verdicts = flaws.into_iter().zip(clock::misdated(&ends, now));
-        for (backup, verdict) in self.catalog.backups.iter_mut().zip(verdicts) {
-            (backup.flaw, backup.is_misdated) = verdict;
+        for (backup, flaw) in self.catalog.backups.iter_mut().zip(flaws) {
+            (backup.flaw, backup.is_misdated) = (flaw, self.misdated.contains(&backup.label));
         }
+    }
+
+    fn dates(&self) -> BTreeMap<String, WallTime> {
+        let listed = self
+            .catalog
+            .backups
+            .iter()
+            .map(|it| (it.label.clone(), it.stop));
+        self.logbook
+            .dates
+            .clone()
+            .into_iter()
+            .chain(listed)
+            .collect()
     }
 
     /// Brings the logbook up to date, and judges the backups by it. `stored` is the logbook in the repository.
     pub fn note(&mut self, stored: &Logbook, news: &News, now: WallTime) {
+        let dates = self.dates();
+        let oldest = self.catalog.labels().min();
+        let gone = dates
+            .keys()
+            .take_while(|label| Some(*label) < oldest)
+            .count();
+        self.logbook.dates = dates
+            .into_iter()
+            .skip(gone.saturating_sub(EARLIER_DATES))
+            .collect();
         let (logbook, catalog) = (&mut self.logbook, &self.catalog);
         let listed = BTreeSet::from_iter(catalog.labels());
         logbook.backups.retain(|label, _| listed.contains(label));

@@ -26,6 +26,18 @@ pub async fn list(watch: Watch<'_>, format: Format) -> CtlResult<()> {
     }
     sayn!("{}", sheet.draw(Some(repository), Screen::of_output()));
     prose!("Backups: {}.", findings::summary(&state));
+    let mut sound = state
+        .backups
+        .iter()
+        .filter(|it| it.is_sound() && !it.is_misdated);
+    if let (Some(oldest), Some(period)) = (sound.next(), state.restorable)
+        && oldest.stop.millis_until(period.from) > 1000
+    {
+        prose!(
+            "Some earlier times, from {} on, may be restorable, too.",
+            utc(oldest.stop)
+        );
+    }
     if let Some(text) = findings::verification(&state) {
         prose!("{text}.");
     }

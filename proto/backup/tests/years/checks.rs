@@ -52,6 +52,9 @@ impl World {
             return Ok(());
         };
         let (from, to) = (range.from.0, range.to.0);
+        if self.unnoticed_clock > 0 && from < self.unnoticed_clock {
+            return Ok(());
+        }
         for target in [from, to, self.rng.i64(from.min(to)..=to)] {
             if let Err(broken) = self.check_time(target) {
                 self.tell(format!(

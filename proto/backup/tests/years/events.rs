@@ -36,7 +36,10 @@ impl World {
         self.has_damaged_page &= self.rng.u8(..25) != 0;
         self.is_full &= self.rng.u8(..6) != 0;
         self.has_room_for_trials |= self.rng.u8(..20) == 0;
-        if self.clock.0 != 0 && self.rng.u8(..3) == 0 {
+        if self.clock.0 != 0 && (self.rng.u8(..3) == 0 || self.real - self.clock.1 > 8 * DAY) {
+            if !self.is_clock_recorded {
+                self.unnoticed_clock = self.real;
+            }
             self.clock = (0, self.real);
             self.tell("the clock is corrected");
         }
@@ -149,7 +152,7 @@ impl World {
     fn step_clock(&mut self) -> Option<String> {
         (self.clock.0 == 0 && self.real - self.clock.1 > 100 * DAY).then_some(())?;
         let days = self.rng.choice([-365, -20, 20, 365])?;
-        self.clock = (days * DAY, self.real);
+        (self.clock, self.is_clock_recorded) = ((days * DAY, self.real), false);
         Some(format!("the clock steps by {days} days"))
     }
 

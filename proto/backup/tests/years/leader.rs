@@ -179,6 +179,9 @@ impl World {
     fn store(&mut self, logbook: &Logbook) {
         self.logbook = logbook.clone();
         self.outcome = None;
+        let is_new =
+            |it: &Stored| it.real > self.clock.1 && logbook.dates.contains_key(&it.backup.label);
+        self.is_clock_recorded |= self.stored.iter().any(is_new);
         let proved = logbook.backups.iter().filter(|(_, entry)| entry.is_proved);
         self.proved.extend(proved.map(|(label, _)| label.clone()));
     }

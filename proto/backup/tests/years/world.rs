@@ -51,6 +51,10 @@ pub struct World {
     pub real: i64,
     /// How far the clock is ahead, and when that has last changed.
     pub clock: (i64, i64),
+    /// The logbook has the date of a backup from after the clock's step.
+    pub is_clock_recorded: bool,
+    /// When the clock was last corrected without that. No rule can know of this.
+    pub unnoticed_clock: i64,
     pub history: TimelineHistory,
     /// Each history that the cluster has had, with when it began: in truth, and by the clock.
     pub used: Vec<(TimelineHistory, i64, i64)>,
@@ -137,6 +141,8 @@ impl World {
             story: vec![format!("keep: {keep:?}")],
             real: BEGINNING,
             clock: (0, 0),
+            is_clock_recorded: false,
+            unnoticed_clock: 0,
             history: TimelineHistory::first(),
             used: vec![(TimelineHistory::first(), 0, 0)],
             next: 1,
