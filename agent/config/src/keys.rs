@@ -187,7 +187,7 @@ pub const KEYS: &[Key] = &[
     key("bootstrap.dcs.garden", Section, "", "Lease and failover settings of a cluster in which every member runs garden-agent."),
     key("bootstrap.dcs.garden.poolers", Mappings, "", "PgBouncers that hold clients during a planned change of the primary, each with console, databases and probe."),
     key("bootstrap.dcs.garden.backup", Section, "", "The backup settings of all members, without secrets. A key in a member's own file takes precedence."),
-    key("bootstrap.method", Text, "initdb", "backup recovers the cluster from its backups, with the options to, timeline, accept_short, from and stanza in the section backup; garden-agent clone adds staging and after. Any other name is a section here whose command creates the cluster."),
+    key("bootstrap.method", Text, "initdb", "backup recovers the cluster from its backups, with the options to, timeline, backup, accept_short, accept_damage, from and stanza in the section backup; garden-agent clone adds staging and after. Any other name is a section here whose command creates the cluster."),
     key("bootstrap.initdb", Options, "", "Options of initdb. By default, local logins use peer or a password, never trust."),
     key("bootstrap.pg_hba", Form::Rules, "", "Lines that are added to the new pg_hba.conf."),
     key("bootstrap.post_bootstrap", Text, "", "Command that runs once the new cluster accepts connections."),

@@ -10,6 +10,7 @@ use garden_client::etcd::EtcdClient;
 use garden_config::layout::with_suffix;
 use garden_config::{AgentConfig, Loader, LocalConfig, env, merge, yaml};
 use proto::dcs::Keyspace;
+use proto::procedure::Label;
 use serde_json::{Map, Value, json};
 use std::fs::{self, File, OpenOptions};
 use std::io::{ErrorKind, Read, Write};
@@ -44,6 +45,12 @@ pub struct Args {
     /// If the archive ends before the target or has a gap, keep the data up to there
     #[arg(long)]
     accept_short: bool,
+    /// Use only this backup, as `gardenctl backup list` names it. Default: the newest sound one before the target
+    #[arg(long, value_name = "LABEL")]
+    backup: Option<Label>,
+    /// If no sound backup reaches the target, use a damaged one, and keep its damaged pages
+    #[arg(long)]
+    accept_damage: bool,
     /// Run this SQL script before any client can connect
     #[arg(long, value_name = "FILE")]
     after: Option<PathBuf>,
@@ -235,6 +242,8 @@ fn method(args: &Args, backup: &Map<String, Value>, scope: &Value) -> Result<Val
         "to": args.to,
         "timeline": args.timeline,
         "accept_short": args.accept_short.then_some(true),
+        "backup": args.backup,
+        "accept_damage": args.accept_damage.then_some(true),
         "staging": true,
         "after": after.as_deref().map(Path::to_string_lossy),
     }))

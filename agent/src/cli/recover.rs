@@ -1,7 +1,8 @@
 //! `garden-agent recover`: a recovery into a directory, without a cluster or etcd.
 
 use crate::backup::recovery::{
-    self, History, Programs, Purpose, Recovered, Request, Source, Target, examine, staging,
+    self, History, Preference, Programs, Purpose, Recovered, Request, Source, Target, examine,
+    staging,
 };
 use crate::backup::repository::Repository;
 use crate::postgres::{PgContext, pgdata};
@@ -11,6 +12,7 @@ use garden_ctl::moment;
 use garden_report::text::printable;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use proto::procedure::Label;
 use proto::wal::Timeline;
 use std::io::Write;
 use std::os::unix::fs::DirBuilderExt;
@@ -43,6 +45,12 @@ pub struct Args {
     /// If the archive ends before the target or has a gap, keep the data up to there
     #[arg(long)]
     accept_short: bool,
+    /// Use only this backup, as `gardenctl backup list` names it. Default: the newest sound one before the target
+    #[arg(long, value_name = "LABEL")]
+    backup: Option<Label>,
+    /// If no sound backup reaches the target, use a damaged one, and keep its damaged pages
+    #[arg(long)]
+    accept_damage: bool,
     /// Read this repository instead of the configured one
     #[arg(long, value_name = "REPOSITORY")]
     from: Option<String>,
@@ -55,7 +63,7 @@ pub struct Args {
     /// Only choose the backup
     #[arg(long)]
     dry_run: bool,
-    /// Read every table, and verify the checksums
+    /// Also read every table
     #[arg(long)]
     check: bool,
     /// Run this query in the copy's database postgres, and print its rows. Can be repeated
@@ -113,6 +121,10 @@ fn target(text: &str) -> Result<Target> {
     if text.trim().eq_ignore_ascii_case("latest") {
         return Ok(Target::Latest);
     }
+    ensure!(
+        !Label::is_in(text),
+        "{text:?} is the label of a backup, not a time: name the backup with --backup, and give --to a time or latest"
+    );
     let parsed = moment::parse(text, &TimeZone::system());
     if let Some(advice) = parsed.as_ref().err().and_then(moment::Unclear::advice) {
         bail!("{text:?} is ambiguous: {advice}");
@@ -141,6 +153,10 @@ fn request(args: &Args, config: &AgentConfig, target: Target, work: &Path) -> Re
     Ok(Request {
         target,
         accept_short: args.accept_short,
+        preference: Preference {
+            backup: args.backup.map(String::from),
+            accept_damage: args.accept_damage,
+        },
         // On the original's host, the original paths of the tablespaces are in use.
         purpose: match args.bootstrap && !args.staging {
             true => Purpose::Cluster,
@@ -203,7 +219,9 @@ async fn run(args: &Args, programs: &Programs, request: Request) -> Result<()> {
         return notes.iter().try_for_each(|note| say(note));
     }
     let copy = recovery::recover(programs, request).await?;
-    let result = finish(args, &copy).await;
+    let leash = recovery::Leash::on(&copy.place.dir)?;
+    let result = copy.place.watched(programs, finish(args, &copy)).await;
+    let result = result.and(leash.release().await);
     if result.is_err() {
         copy.server.abort().await;
         if args.staging {
@@ -251,7 +269,9 @@ async fn finish(args: &Args, copy: &Recovered) -> Result<()> {
         ))?;
     }
     if args.keep_running {
-        recovery::reopen(server).await?;
+        // Nothing watches the disk from now on, so the server must recycle its WAL.
+        server.stop().await?;
+        recovery::reopen(server, Purpose::Copy).await?;
         say(&format!("To look at the data, run: {}", server.psql_line()))?;
         return say(&format!(
             "To stop the server, run: pg_ctl stop -D {}",

@@ -174,7 +174,6 @@ fn agent(path: Option<&Path>) -> ExitCode {
         Err(err) => return failure(&err),
     };
     let ended = runtime.block_on(crate::member::run(loader, local, Arc::clone(&telemetry)));
-    crate::backup::copy::stop_server(&config.postgresql.data_dir);
     // Do not wait for background tasks: a task that hangs, for example on a disk, must not block
     // the exit.
     runtime.shutdown_background();

@@ -5,6 +5,7 @@
 //! agent.
 
 mod archive;
+mod commits;
 mod config_files;
 mod directories;
 mod rehearsal;

@@ -1,7 +1,7 @@
 //! Carries out the steps that change this member's files or take long.
 
 use super::state::State;
-use super::{archive, config_files, directories, restore, review, survey, upgrade};
+use super::{archive, commits, config_files, directories, restore, review, survey, upgrade};
 use crate::backup::recovery::Programs;
 use crate::postgres::pgdata::kept;
 use crate::postgres::{PgContext, connect};
@@ -61,7 +61,7 @@ pub(super) async fn carry_out(programs: &Programs, order: &Order) -> Result<Repo
     match (State::read(&data_dir)?, order.step) {
         // The primary archives for another member's copy even if it could not take part in the replacement.
         (_, Step::Archive) => {
-            let position = restore::written(programs).await.ok();
+            let (position, oldest_open) = restore::written(programs).await.ok().unzip();
             let timeline = archive::catch_up(programs).await?;
             let mut notes = Vec::new();
             if let (Some(timeline), Goal::Restore(_)) = (timeline, procedure.goal) {
@@ -73,6 +73,7 @@ pub(super) async fn carry_out(programs: &Programs, order: &Order) -> Result<Repo
             }
             return Ok(Report {
                 position,
+                oldest_open,
                 notes,
                 ..Report::default()
             });
@@ -132,6 +133,12 @@ async fn with_state(
         }
         (Step::Recover(options), false, Goal::Restore(time)) => {
             return restore::create(programs, state, &order.view, (time, options)).await;
+        }
+        (Step::Commits(from), is_parked, _) => {
+            return Ok(Report {
+                commits: Some(commits::of_member(programs, from, is_parked).await?),
+                ..Report::default()
+            });
         }
         (Step::Seal, false, Goal::Restore(_)) => restore::seal(programs, state).await?,
         (Step::Convert, true, Goal::Upgrade(_)) => return upgrade::convert(programs, state).await,

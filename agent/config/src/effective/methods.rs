@@ -182,12 +182,12 @@ fn from_backup(section: &Section<'_>, problems: &mut Vec<String>) -> CustomMetho
     for (key, value) in section.map.iter().filter(|(_, value)| !value.is_null()) {
         let option = key.replace('_', "-");
         match key.as_str() {
-            "to" | "timeline" | "from" | "stanza" | "after" => {
+            "to" | "timeline" | "backup" | "from" | "stanza" | "after" => {
                 command.push(format!("--{option}={}", python_text(value)));
             }
-            "accept_short" | "staging" => command.extend(section.flag(key).then(|| format!("--{option}"))),
+            "accept_short" | "accept_damage" | "staging" => command.extend(section.flag(key).then(|| format!("--{option}"))),
             _ => problems.push(format!(
-                "bootstrap.backup.{key}: expected to, timeline, accept_short, from, stanza, staging or after"
+                "bootstrap.backup.{key}: expected to, timeline, backup, accept_short, accept_damage, from, stanza, staging or after"
             )),
         }
     }

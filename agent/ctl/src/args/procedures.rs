@@ -2,6 +2,7 @@
 
 use super::Force;
 use clap::Args;
+use proto::procedure::Label;
 use std::path::PathBuf;
 
 /// What both commands share.
@@ -57,9 +58,15 @@ pub struct Restore {
     /// Follow this timeline of the archive instead of the cluster's own history
     #[arg(long, value_name = "NUMBER", conflicts_with_all = ["back", "finish"], value_parser = clap::value_parser!(u32).range(1..))]
     pub timeline: Option<u32>,
-    /// If the archive ends before the target or has a gap, keep the data up to there
+    /// If the archive ends before the target or has a gap, keep the data up to there. With 'latest', also give up the commits that are made during the restore
     #[arg(long, conflicts_with_all = ["back", "finish"])]
     pub accept_short: bool,
+    /// Use only this backup, as `backup list` names it. Default: the newest sound one before the target
+    #[arg(long, value_name = "LABEL", requires = "to", conflicts_with_all = ["back", "finish", "before_drop", "remove"])]
+    pub backup: Option<Label>,
+    /// If no sound backup reaches the target, use a damaged one, and keep its damaged pages
+    #[arg(long, conflicts_with_all = ["back", "finish"])]
+    pub accept_damage: bool,
     /// The member that restores the backup, and then leads. Default: the leader; with --copy, a standby
     #[arg(long, value_name = "NAME")]
     pub member: Option<String>,

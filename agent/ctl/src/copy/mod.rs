@@ -105,6 +105,8 @@ async fn open<'a>(
         let is_current =
             matches!(point, Point::Time(_)) || matches!(status.stage, Stage::Working(_));
         let has_options = status.timeline == args.timeline.map(Timeline)
+            && status.backup == args.backup
+            && (args.accept_damage || !status.accept_damage)
             && (args.accept_short || !status.accept_short);
         if status.point != point || !is_current || !has_options {
             return says(
@@ -122,6 +124,8 @@ async fn open<'a>(
         point,
         timeline: args.timeline.map(Timeline),
         accept_short: args.accept_short,
+        backup: args.backup,
+        accept_damage: args.accept_damage,
         backups: args.copy.backups,
         must_reach: match archive(session, cluster).await {
             Ok(position) => Some(position),

@@ -15,8 +15,8 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use proto::config::ClusterConfig;
 use proto::ids::MemberName;
-use proto::procedure::{Goal, LATEST, Procedure, Recovery, Report, Step};
-use proto::wal::{Lsn, Timeline};
+use proto::procedure::{Goal, LATEST, Label, Procedure, Recovery, Report, Step};
+use proto::wal::Timeline;
 
 /// `restore`.
 pub async fn restore(session: &Session, args: Restore) -> CtlResult<()> {
@@ -65,6 +65,12 @@ pub fn goal(text: &str) -> CtlResult<Goal> {
 
 /// The target, and how it was understood.
 fn target(text: &str, zone: &TimeZone, now: Timestamp) -> CtlResult<(Timestamp, String)> {
+    if Label::is_in(text) {
+        return says(
+            format!("{text:?} is the label of a backup, not a time"),
+            "name the backup with --backup, and give --to a time or latest",
+        );
+    }
     let parsed = moment::parse(text, zone);
     if let Some(advice) = parsed.as_ref().err().and_then(moment::Unclear::advice) {
         return says(format!("{text:?} is ambiguous"), advice);
@@ -142,6 +148,8 @@ fn options(args: &Restore) -> Recovery {
     Recovery {
         timeline: args.timeline.map(Timeline),
         accept_short: args.accept_short,
+        backup: args.backup,
+        accept_damage: args.accept_damage,
         ..Recovery::default()
     }
 }
@@ -197,17 +205,25 @@ async fn archive_latest_wal(run: &Run<'_>) -> CtlResult<Option<Report>> {
     }
 }
 
-/// The position that the archive has now, if that is known. `--to latest` gives up no commit that a member still has,
-/// unless the operator accepts that.
-async fn archived_position(run: &Run<'_>, args: &Restore) -> CtlResult<Option<Lsn>> {
+/// Lets the primary archive its WAL, and returns the options with what the copy must then have. `--to latest` gives up
+/// no commit that a member still has, unless the operator accepts that.
+async fn after_archiving(run: &Run<'_>, args: &Restore) -> CtlResult<Recovery> {
+    let mut options = options(args);
     let needs_all = run.procedure.goal == Goal::Restore(LATEST)
         && args.timeline.is_none()
         && !args.accept_short;
     let (position, doubts) = match archive_latest_wal(run).await {
-        Ok(Some(report)) => (
-            report.position.or(run.cluster.view.status.optime),
-            report.notes,
-        ),
+        Ok(Some(report)) if needs_all && report.oldest_open.is_none() => {
+            return says(
+                "the leader has not reported its transactions, so the restore could give up commits unnoticed",
+                "install this version of garden-agent on all members and repeat the command, or add --accept-short",
+            );
+        }
+        Ok(Some(report)) => {
+            options.count_from = report.oldest_open.filter(|_| needs_all);
+            let position = report.position.or(run.cluster.view.status.optime);
+            (position, report.notes)
+        }
         Ok(None) => (None, vec!["no member has data".to_owned()]),
         Err(err) if needs_all => {
             return says(
@@ -223,7 +239,8 @@ async fn archived_position(run: &Run<'_>, args: &Restore) -> CtlResult<Option<Ls
     for why in doubts {
         say!("The archive may lack the latest WAL: {why}.");
     }
-    Ok(position)
+    options.must_reach = position;
+    Ok(options)
 }
 
 async fn forward(run: &mut Run<'_>, args: &Restore) -> CtlResult<()> {
@@ -249,12 +266,8 @@ async fn prepare(run: &mut Run<'_>, args: &Restore) -> CtlResult<()> {
     let mut begun = run.agents.each(Step::Begin, None).await;
     begun.remove(&origin).transpose()?;
     let published = run.cluster.view.status.optime;
-    let archived = archived_position(run, args).await?;
+    let options = after_archiving(run, args).await?;
     say!("Restoring a copy on {origin}.");
-    let options = Recovery {
-        must_reach: archived,
-        ..options(args)
-    };
     let copy = run.agents.ask(&origin, Step::Recover(options)).await?;
     say!(
         "The restore method and recovery took {:.1} s.",
@@ -263,7 +276,7 @@ async fn prepare(run: &mut Run<'_>, args: &Restore) -> CtlResult<()> {
     copy.notes.iter().for_each(|note| say!("  {note}"));
     if let (Goal::Restore(LATEST), None, None, Some(end), Some(published)) = (
         run.procedure.goal,
-        archived,
+        options.must_reach,
         args.timeline,
         copy.position,
         published,
@@ -298,6 +311,9 @@ async fn prepare(run: &mut Run<'_>, args: &Restore) -> CtlResult<()> {
         Ok(false) | Err(CtlError::Aborted) => return declined(KEPT),
         Err(err) => return Err(err),
     }
+    // The stop checks again. This check keeps the cluster running, and the copy open.
+    run.refresh().await?;
+    run.refuse_later_commits(&copy).await?;
     run.agents.ask(&origin, Step::Seal).await?;
     run.begin_stop(!args.no_hold).await
 }
@@ -309,6 +325,18 @@ const KEPT: &str = "the copy was not accepted, and stays open for queries. The c
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_label_of_a_backup_is_not_read_as_a_time() {
+        for label in [
+            "20261125-040506F",
+            " 20261125-040506f UTC",
+            "20261125-040506F_20261126-040506I",
+        ] {
+            let refused = target(label, &TimeZone::UTC, Timestamp::MAX).expect_err("a label");
+            assert!(refused.advice().is_some_and(|it| it.contains("--backup")));
+        }
+    }
 
     #[test]
     fn a_time_without_a_zone_is_echoed_with_the_zone_in_use() {

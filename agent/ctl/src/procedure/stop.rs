@@ -4,11 +4,11 @@ use super::run::{Run, facts, keys, primary};
 use crate::access::poolers::Poolers;
 use crate::access::preparation::Preparation;
 use crate::access::wait::Site;
-use crate::error::{CtlResult, says};
+use crate::error::{CtlResult, chain, says};
 use crate::say;
 use proto::dcs::Initialize;
 use proto::ids::MemberName;
-use proto::procedure::{ABSTENTION, Event, Stage, Step, commit};
+use proto::procedure::{ABSTENTION, Event, Report, Stage, Step, commit};
 use proto::time::WallTime;
 use proto::wal::{Lsn, Timeline};
 use serde_json::{Value, json};
@@ -176,6 +176,7 @@ impl Run<'_> {
                 "look at its log",
             );
         };
+        self.refuse_later_commits(&report).await?;
         if upgrades {
             say!("pg_upgrade took {:.1} s.", report.seconds);
             self.agents.ask(origin, Step::Switch).await?;
@@ -187,6 +188,30 @@ impl Run<'_> {
                 .or_else(|why| says(why, "check the cluster with `gardenctl timeline`"))
         })
         .await
+    }
+
+    /// Fails if `copy` must have all commits, and the last leader has others. The result is final once that member has
+    /// parked, because the commit is refused if another member has led since.
+    pub async fn refuse_later_commits(&self, copy: &Report) -> CtlResult<()> {
+        let Some(restored) = copy.commits else {
+            return Ok(());
+        };
+        let record = self.cluster.view.record.as_ref();
+        let leader = record.map_or(&self.procedure.leader, |entry| &entry.record.owner);
+        match self.agents.ask(leader, Step::Commits(restored.from)).await {
+            Ok(report) if report.commits == copy.commits => Ok(()),
+            Ok(_) => says(
+                format!("{leader} has committed transactions since the end of the restored copy"),
+                "stop the applications first, or add --accept-short to give those commits up",
+            ),
+            Err(err) => says(
+                format!(
+                    "it is not known whether {leader} has committed since the end of the restored copy: {}",
+                    chain(&err)
+                ),
+                "correct the cause, or add --accept-short to give such commits up",
+            ),
+        }
     }
 
     async fn commit_back(&mut self, reserve: MemberName) -> CtlResult<()> {

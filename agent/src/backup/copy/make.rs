@@ -3,7 +3,7 @@
 use super::dump;
 use super::search::{self, Commit};
 use crate::backup::recovery::{
-    self, History, Private, Programs, Recovered, Source, Target, staging,
+    self, History, Preference, Private, Programs, Purpose, Recovered, Source, Target, staging,
 };
 use crate::postgres::pgdata;
 use anyhow::{Context, Result, ensure};
@@ -42,6 +42,11 @@ pub(super) async fn make(
     let config_file = pgdata::main_file(&config.postgresql);
     let mut request = recovery::Request {
         accept_short: asked.accept_short,
+        preference: Preference {
+            backup: asked.backup.map(String::from),
+            accept_damage: asked.accept_damage,
+        },
+        purpose: Purpose::Scratch,
         system: view.initialize.as_ref().and_then(|key| key.system()),
         ..recovery::Request::new(
             source,

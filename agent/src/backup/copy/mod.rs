@@ -10,14 +10,12 @@ mod dump;
 mod make;
 mod search;
 
-use crate::backup::recovery::{self, PORT, Private, Programs};
+use crate::backup::recovery::{self, Leash, PORT, Place, Private, Programs};
 use crate::postgres::{PgContext, pgdata};
 use anyhow::{Error, Result, anyhow, bail};
 use garden_backup::copy::{DumpRequest, Request, Stage, Status, Table};
 use garden_config::layout::beside;
 use jiff::Timestamp;
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 use proto::dcs::ClusterView;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -26,9 +24,6 @@ use tokio::sync::{mpsc, watch};
 
 /// How long a copy stays open after it was made or dumped.
 const LIFETIME: Duration = Duration::from_hours(24);
-
-/// How often the free space is checked. No disk fills the reserve in that time.
-const WATCH: Duration = Duration::from_millis(100);
 
 /// Held by the thread that uses the directory of copies.
 static DIRECTORY: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
@@ -83,6 +78,8 @@ impl Copies {
             point: request.point.clone(),
             timeline: request.timeline,
             accept_short: request.accept_short,
+            backup: request.backup,
+            accept_damage: request.accept_damage,
             stage: Stage::Working(String::new()),
             notes: Vec::new(),
             searched: Vec::new(),
@@ -181,6 +178,7 @@ impl Life {
         mut dumps: mpsc::Receiver<Table>,
     ) -> Result<!> {
         clear(&self.programs.ctx, &self.work).await?;
+        let _leash = Leash::on(&make::data_dir(&self.work))?;
         let tell = |note| self.status.send_modify(|status| status.searched.push(note));
         let made = make::make(&self.programs, view, request, &self.work, &tell).await?;
         self.status.send_modify(|status| {
@@ -196,7 +194,7 @@ impl Life {
             let table = tokio::select! {
                 Some(table) = dumps.recv() => table,
                 () = tokio::time::sleep(LIFETIME) => bail!("it has been open for a day"),
-                () = stopped(&made.server) => bail!("its server has stopped"),
+                () = made.server.stopped() => bail!("its server has stopped"),
             };
             let earlier = self.status().dump.and_then(Result::ok);
             if let Some(earlier) = earlier {
@@ -211,16 +209,6 @@ impl Life {
 
 fn directory(data_dir: &Path) -> PathBuf {
     beside(data_dir, "copy")
-}
-
-/// Stops the server of this agent's copy, whose disk nobody would watch after the agent's exit.
-pub fn stop_server(data_dir: &Path) {
-    if DIRECTORY.try_lock().is_err()
-        && let Some(pid) = pgdata::running_postmaster(&make::data_dir(&directory(data_dir)))
-    {
-        // An error means that the process has just ended.
-        let _ = kill(Pid::from_raw(pid), Signal::SIGQUIT);
-    }
 }
 
 /// Removes the copy of an earlier agent, in the background. The caller must know that this agent is the only one.
@@ -250,21 +238,15 @@ async fn clear(ctx: &PgContext, work: &Path) -> Result<()> {
 
 /// Returns when the disk has only its reserve left, whatever has filled it.
 async fn disk_is_crowded(work: &Path) -> Error {
-    loop {
-        tokio::time::sleep(WATCH).await;
-        if pgdata::has_room(work, 0).is_ok_and(|has_room| !has_room) {
-            return anyhow!(
-                "the disk of {} was nearly full. Make room, or use --member",
-                work.display()
-            );
-        }
-    }
-}
-
-async fn stopped(server: &Private) {
-    while server.is_running() {
-        tokio::time::sleep(Duration::from_secs(1)).await;
-    }
+    let place = Place {
+        dir: work.to_owned(),
+        wal_dir: None,
+    };
+    place.crowded().await;
+    anyhow!(
+        "the disk of {} was nearly full. Make room, or use --member",
+        work.display()
+    )
 }
 
 /// The shell command that connects to the copy.

@@ -1,13 +1,13 @@
 //! Chooses a backup from the repository's catalog before anything changes, and restores its files.
 
-use super::{Programs, Purpose, Request, files, fits, systems, tablespaces};
-use crate::backup::repository::{Progress, Repository};
+use super::{Attempts, Programs, Purpose, Request, fallback, files, fits, systems, tablespaces};
+use crate::backup::repository::{Destination, Progress, Repository, Unreadable};
 use crate::postgres::pgdata::controldata;
 use crate::postgres::pgdata::wal_end::segment;
 use anyhow::{Context, Result, bail, ensure};
 use garden_backup::Backup;
 use garden_backup::catalog::{ArchivedTimeline, Catalog};
-use garden_backup::choice::{Archive, Base, Branch, Plan, Refusal, choose};
+use garden_backup::choice::{Archive, Base, Branch, Damage, Plan, Refusal, choose_with};
 use jiff::Timestamp;
 use proto::ids::SystemId;
 use proto::time::WallTime;
@@ -27,7 +27,13 @@ pub(super) async fn plan(
     request: &Request,
 ) -> Result<Plan> {
     let found = read(programs, repository, request).await?;
-    fitting(programs, repository, request, (&found, None)).await
+    fitting(
+        programs,
+        repository,
+        request,
+        (&found, &Attempts::default()),
+    )
+    .await
 }
 
 /// Restores the right backup, and returns the plan and the `restore_command`.
@@ -35,21 +41,31 @@ pub(super) async fn restore(
     programs: &Programs,
     repository: &Repository,
     request: &Request,
-    too_late: Option<Timeline>,
+    attempts: &Attempts,
 ) -> Result<(Plan, String)> {
     let found = read(programs, repository, request).await?;
-    let mut plan = fitting(programs, repository, request, (&found, too_late)).await?;
+    let mut plan = fitting(programs, repository, request, (&found, attempts)).await?;
     let label = &plan.backup.label;
-    programs.doing(format!("restoring backup {label}"));
+    let instead = attempts.failed.last();
+    let instead = instead.map(|damaged| format!(" instead of the damaged {}", damaged.label));
+    let activity = format!("restoring backup {label}{}", instead.unwrap_or_default());
+    programs.doing(activity.as_str());
     let mapped = (request.purpose != Purpose::Cluster).then(|| tablespaces::below(&request.dir));
     let progress = |now: Progress| {
         let (done, total) = (now.done_bytes >> 20, now.total_bytes >> 20);
-        programs.doing(format!("restoring backup {label}: {done} of {total} MB"));
+        programs.doing(format!("{activity}: {done} of {total} MB"));
     };
-    let (dir, cancel) = (&request.dir, &programs.cancel);
-    repository
-        .restore(label, dir, mapped.as_deref(), &progress, cancel)
-        .await?;
+    let destination = Destination {
+        dir: &request.dir,
+        tablespaces: mapped.as_deref(),
+        locks: &request.work.join("locks"),
+        accept_damage: request.preference.accept_damage,
+    };
+    let restored = repository.restore(label, &destination, &progress, &programs.cancel);
+    restored.await.map_err(|error| match error.downcast() {
+        Ok(Unreadable(cause)) => fallback::blame(&plan.backup, Damage::Failed(cause)),
+        Err(error) => error,
+    })?;
     let copy = request.server(programs).programs;
     files::adopt(&copy, request).await?;
     let archive = found.archive(controldata::read_all(&copy.ctx).await?.wal_segment);
@@ -62,10 +78,22 @@ async fn fitting(
     programs: &Programs,
     repository: &Repository,
     request: &Request,
-    (found, too_late): (&Found, Option<Timeline>),
+    (found, attempts): (&Found, &Attempts),
 ) -> Result<Plan> {
-    let archive = found.archive(found.segment_bytes());
-    let plan = choose(&archive, &request.history, request.target.time(), too_late)?;
+    let mut archive = found.archive(found.segment_bytes());
+    for backup in &mut archive.backups {
+        if let Some(failed) = attempts.failed.iter().find(|it| it.label == backup.label) {
+            backup.damage.clone_from(&failed.damage);
+        }
+    }
+    let (whose, target) = (&request.history, request.target.time());
+    let plan = choose_with(
+        &archive,
+        whose,
+        target,
+        attempts.too_late,
+        &request.preference,
+    )?;
     if let Err(error) = fits(&request.dir, plan.backup.bytes) {
         // The size includes the tablespaces, which a cluster has on other disks.
         let has_tablespaces = repository.has_tablespaces(&plan.backup.label, &programs.cancel);
@@ -79,7 +107,7 @@ async fn fitting(
 async fn read(programs: &Programs, repository: &Repository, request: &Request) -> Result<Found> {
     programs.doing("reading the repository");
     let cancel = &programs.cancel;
-    let catalog = repository.catalog(cancel).await?;
+    let catalog = repository.survey(cancel).await?.catalog;
     ensure!(
         !catalog.backups.is_empty(),
         "{} in {}, stanza {}",
@@ -122,9 +150,17 @@ async fn system(
     catalog: &Catalog,
 ) -> Result<(SystemId, Vec<ArchivedTimeline>)> {
     let archive = |system| repository.timelines_in(catalog, system, &programs.cancel);
+    if let Some(label) = &request.preference.backup {
+        let named = catalog.backups.iter().find(|backup| backup.label == *label);
+        let system = request.system().or(named.map(|backup| backup.system));
+        let system = system.filter(|system| catalog.knows(*system));
+        let system = system.ok_or_else(|| Refusal::NoSuchBackup(label.clone()))?;
+        return Ok((system, archive(system).await?));
+    }
     let target = request.target.time();
     let until = WallTime(target.map_or(i64::MAX, Timestamp::as_millisecond));
-    let earlier = || catalog.backups.iter().filter(|backup| backup.stop <= until);
+    let is_earlier = |it: &&Backup| target.is_none() || it.stop <= until && !it.is_misdated;
+    let earlier = || catalog.backups.iter().filter(is_earlier);
     let last = earlier().next_back();
     let mut archives = Vec::new();
     if let Some(last) = last.filter(|_| request.system().is_none() && target.is_some()) {

@@ -1,6 +1,6 @@
 //! Proves that a recovered copy can be read.
 
-use super::{Private, Recovered, examine};
+use super::{Pages, Private, Recovered, examine};
 use anyhow::{Context, Result, bail};
 
 const DATABASES: &str = "SELECT datname::text FROM pg_catalog.pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY 1";
@@ -29,45 +29,53 @@ pub struct Checked {
     pub checksums: bool,
 }
 
-/// Reads every value of every table, stops the server, and verifies the checksums of all pages.
+/// The context of an error whose causes name databases or tables. Its own text names none, so anybody may read it.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct NamesData(pub(super) String);
+
+/// Reads every value of every table. The recovery has verified the checksums. Anybody may read the activity.
 pub async fn check(recovered: &Recovered) -> Result<Checked> {
     let (copy, programs) = (&recovered.server, &recovered.server.programs);
-    let client = copy.session().await?;
-    let databases = examine::texts(&client, DATABASES).await?;
-    let checksums = examine::texts(&client, "SHOW data_checksums").await? == ["on"];
-    let mut tables = 0;
-    for database in &databases {
-        let Some(read) = programs
-            .cancel
-            .run_until_cancelled(read(copy, database))
-            .await
-        else {
-            bail!("the check was cancelled");
-        };
-        tables += read.with_context(|| format!("database {database} cannot be read"))?;
+    if let Pages::Damaged(damage) = &recovered.pages {
+        bail!("{damage}");
     }
-    copy.stop().await?;
-    if checksums {
-        programs.doing("verifying the checksums");
-        let verify = programs.tool("pg_checksums", &["--check", "-D"]);
-        let verified = programs.run(verify.arg(programs.ctx.data_dir())).await;
-        verified.context("the copy has damaged pages")?;
+    let databases = examine::texts(&copy.session().await?, DATABASES).await?;
+    let mut tables = 0;
+    for (database, number) in databases.iter().zip(1..) {
+        let place = format!("database {number} of {}", databases.len());
+        let reading = programs
+            .cancel
+            .run_until_cancelled(read(copy, database, &place));
+        tables += reading
+            .await
+            .context("the check was cancelled")?
+            .map_err(|error| {
+                let code = error.downcast_ref().and_then(tokio_postgres::Error::code);
+                let code = code.map(|code| format!(" (SQLSTATE {})", code.code()));
+                let open = format!("the copy cannot be read{}", code.unwrap_or_default());
+                error
+                    .context(format!("database {database}"))
+                    .context(NamesData(open))
+            })?;
     }
     Ok(Checked {
         databases,
         tables,
-        checksums,
+        checksums: recovered.pages == Pages::Intact,
     })
 }
 
 /// No row reaches the agent.
-async fn read(copy: &Private, database: &str) -> Result<usize> {
+async fn read(copy: &Private, database: &str, place: &str) -> Result<usize> {
     let client = copy.connect(&copy.superuser(), database).await?;
     client.batch_execute(SESSION).await?;
     let tables = examine::texts(&client, TABLES).await?;
-    for table in tables.iter().map(String::as_str).chain(["pg_largeobject"]) {
+    let all = tables.iter().map(String::as_str).chain(["pg_largeobject"]);
+    for (table, number) in all.zip(1..) {
+        let total = tables.len() + 1;
         copy.programs
-            .doing(format!("reading {table} in {database}"));
+            .doing(format!("reading table {number} of {total} in {place}"));
         let readers: String = client.query_one(READERS, &[&table]).await?.try_get(0)?;
         let query = format!("SELECT {readers} FROM ONLY {table} t");
         let read = client.batch_execute(&query).await;

@@ -1,9 +1,10 @@
 //! Examines a restored copy before the operator is asked. PostgreSQL reports success for several kinds of wrong data.
 
+use super::NamesData;
 use super::private::Private;
 use super::programs::Programs;
 use crate::postgres::connect;
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow};
 use garden_backup::choice::replacement;
 use jiff::{SignedDuration, Timestamp};
 use proto::wal::TimelineHistory;
@@ -27,8 +28,11 @@ pub fn last_commit(copy: &Private) -> Option<Timestamp> {
         .ok()
 }
 
-/// The time of the last checkpoint in a backup, rounded down to seconds. `backup_label` has no offset from UTC.
-pub async fn backup_time(programs: &Programs) -> Result<Timestamp> {
+/// The values that `pg_controldata` prints after these labels, with times in UTC.
+pub async fn control_lines<const N: usize>(
+    programs: &Programs,
+    labels: [&str; N],
+) -> Result<[String; N]> {
     let tool = programs
         .tool("pg_controldata", &["-D"])
         .arg(programs.ctx.data_dir());
@@ -36,13 +40,24 @@ pub async fn backup_time(programs: &Programs) -> Result<Timestamp> {
         .run(tool.env("LC_ALL", "C").env("TZ", "UTC"))
         .await?;
     let text = String::from_utf8_lossy(&output.stdout);
-    let value = text
-        .lines()
-        .find_map(|line| line.strip_prefix("Time of latest checkpoint:"));
-    let time = jiff::civil::DateTime::strptime(
-        "%a %b %e %T %Y",
-        value.context("the backup has no checkpoint")?.trim(),
-    )?;
+    let mut values = labels.map(|_| String::new());
+    for (value, label) in values.iter_mut().zip(labels) {
+        let found = text
+            .lines()
+            .find_map(|line| line.strip_prefix(label)?.strip_prefix(':'));
+        value.push_str(
+            found
+                .with_context(|| format!("pg_controldata has printed no {label:?}"))?
+                .trim(),
+        );
+    }
+    Ok(values)
+}
+
+/// The time of the last checkpoint in a backup, rounded down to seconds. `backup_label` has no offset from UTC.
+pub async fn backup_time(programs: &Programs) -> Result<Timestamp> {
+    let [text] = control_lines(programs, ["Time of latest checkpoint"]).await?;
+    let time = jiff::civil::DateTime::strptime("%a %b %e %T %Y", text)?;
     Ok(jiff::tz::Offset::UTC.to_timestamp(time)?)
 }
 
@@ -99,9 +114,10 @@ pub async fn databases(
             "No commit lies between the backup and that command, so choose a time before that backup",
         ),
     };
-    bail!(
+    let cause = anyhow!(
         "database {name} is invalid in the copy, because recovery stops only at a commit, and has replayed its DROP DATABASE. {advice}"
-    )
+    );
+    Err(cause.context(NamesData("a database is half removed".into())))
 }
 
 /// What the operator should know before accepting the copy.

@@ -1,7 +1,7 @@
 //! Restores with `garden.restore_method`. There is no catalog, so the choice is checked after the download, with the
 //! history files that `restore_command` can fetch.
 
-use super::{History, Private, Programs, Request, examine, files, place};
+use super::{Attempts, History, Private, Programs, Request, examine, files};
 use crate::postgres::conf::{escape, limited};
 use crate::postgres::jobs::archive;
 use crate::postgres::pgdata::wal_end::segment;
@@ -28,16 +28,15 @@ pub(super) async fn restore(
     programs: &Programs,
     method: &Secret,
     request: &Request,
-    too_late: Option<Timeline>,
+    attempts: &Attempts,
 ) -> Result<(Plan, String)> {
+    admit(request)?;
     let (copy, target) = (request.server(programs), request.target.time());
-    let mut backup = run(
-        &copy,
-        method,
-        request,
-        target.unwrap_or_else(Timestamp::now),
-    )
-    .await?;
+    let until = match attempts.failed.last() {
+        Some(damaged) => damaged.from - SignedDuration::from_secs(1),
+        None => target.unwrap_or_else(Timestamp::now),
+    };
+    let mut backup = run(&copy, method, request, until).await?;
     loop {
         let command = restore_command(programs, request).await?;
         let probe = Probe::new(&copy, fetch_wal::patient(&command, &copy.work)).await?;
@@ -46,9 +45,9 @@ pub(super) async fn restore(
             backups: vec![backup.clone()],
             led: Vec::new(),
         };
-        let followed = match choose(&found, &request.history, target, too_late) {
+        let followed = match choose(&found, &request.history, target, attempts.too_late) {
             Ok(mut plan) => {
-                plan.archived = None;
+                (plan.archived, plan.skipped) = (None, attempts.failed.clone());
                 return Ok((plan, command));
             }
             Err(Refusal::Unreachable(followed)) => followed,
@@ -65,9 +64,18 @@ pub(super) async fn restore(
             "the backup from {} is not in the history of timeline {}, and there is no earlier one",
             backup.from, followed.timeline
         );
-        place::clear(programs, request).await?;
+        request.place().clear(programs).await?;
         backup = run(&copy, method, request, earlier).await.context(cause)?;
     }
+}
+
+/// Refuses what a method cannot do.
+pub(super) fn admit(request: &Request) -> Result<()> {
+    ensure!(
+        request.preference.backup.is_none(),
+        "garden.restore_method chooses the backup itself: remove --backup"
+    );
+    Ok(())
 }
 
 /// The error for a backup that cannot stop at the target.

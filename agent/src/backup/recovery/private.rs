@@ -126,6 +126,13 @@ impl Private {
         pgdata::running_postmaster(&self.programs.ctx.data_dir()).is_some()
     }
 
+    /// Returns soon after the server has stopped.
+    pub async fn stopped(&self) {
+        while self.is_running() {
+            tokio::time::sleep(POLLS.1).await;
+        }
+    }
+
     /// Starts the server unless it runs, and waits until any recovery has ended.
     pub async fn start(&self, more: &[&str]) -> Result<()> {
         let (programs, dir, log) = (

@@ -1,30 +1,31 @@
 //! Replays the archive, and compares where recovery has ended with where it should have ended.
 
-use super::{History, Private, Request, Source, Target, examine, files, method, tablespaces};
+use super::{
+    History, Leash, Private, Purpose, Request, Source, Target, examine, files, method, tablespaces,
+};
 use crate::postgres::fetch_wal;
 use crate::postgres::pgdata::wal_end::segment;
 use crate::postgres::pgdata::{controldata, history};
-use crate::postgres::tool::Tool;
-use anyhow::{Context, Error, Result, bail, ensure};
+use anyhow::{Error, Result, bail, ensure};
 use garden_backup::choice::Plan;
 use jiff::{SignedDuration, Timestamp};
 use proto::ids::SystemId;
 use proto::wal::{Lsn, Timeline, TimelineHistory};
 use std::path::Path;
-use std::process::Stdio;
-use tokio::io::AsyncWriteExt;
 
 /// Without `hot_standby`, the server accepts connections only once it has reached the target. With `archive_mode` and no
-/// command, it keeps its first files for the cluster that it may become, and none of those that it has fetched.
-const RECOVERY: [&str; 4] = [
+/// command, it keeps its first files for the cluster that it may become, and none of those that it has fetched. The
+/// SQLSTATE in its log shows whether the data has caused a failure.
+const RECOVERY: [&str; 5] = [
+    "log_line_prefix=%e ",
     "hot_standby=off",
     "archive_mode=on",
     "recovery_target_action=promote",
     "default_transaction_read_only=on",
 ];
 
-/// Stops the server in `$0` unless it reads a line, so that a copy never grows while nobody watches the disk.
-const LEASH: &str = r#"read -r _ || kill -QUIT "$(head -n 1 "$0/postmaster.pid")""#;
+/// The server keeps no WAL beyond its last checkpoint.
+const RECYCLING: [&str; 2] = ["archive_mode=off", "wal_keep_size=0"];
 
 const SHORT: &str = "recovery ended before configured recovery target";
 
@@ -42,8 +43,23 @@ pub(super) struct End {
 }
 
 /// Starts a recovered copy, unless it runs.
-pub async fn reopen(copy: &Private) -> Result<()> {
-    copy.start(&RECOVERY).await
+pub async fn reopen(copy: &Private, purpose: Purpose) -> Result<()> {
+    let mut settings = settings(purpose);
+    // It has marked its history file for a later archive, and needs none of the WAL that it writes from now on.
+    if purpose == Purpose::Copy {
+        settings.extend(RECYCLING);
+    }
+    copy.start(&settings).await
+}
+
+fn settings<'a>(purpose: Purpose) -> Vec<&'a str> {
+    let mut settings = Vec::from(RECOVERY);
+    if purpose == Purpose::Scratch {
+        settings.extend(RECYCLING);
+        // A query sets hint bits, which would write each page that it reads to the WAL.
+        settings.push("full_page_writes=off");
+    }
+    settings
 }
 
 /// Recovers the copy, and leaves it running.
@@ -53,15 +69,11 @@ pub(super) async fn run(copy: &Private, request: &Request, plan: &Plan) -> Resul
 
 /// Runs `replay`, during which the server in `dir` ends with this process, and cannot add a tablespace.
 pub async fn guarded<T>(dir: &Path, replay: impl Future<Output = Result<T>>) -> Result<T> {
-    let mut shell = Tool::new("/bin/sh", ["-c", LEASH]).arg(dir).command();
-    shell.stdin(Stdio::piped()).stdout(Stdio::null());
-    let mut leash = shell.stderr(Stdio::null()).spawn()?;
+    let leash = Leash::on(dir)?;
     tablespaces::lock(dir)?;
     let end = replay.await?;
     tablespaces::unlock(dir);
-    let mut pipe = leash.stdin.take().context("the shell has no input")?;
-    pipe.write_all(b"\n").await?;
-    leash.wait().await?;
+    leash.release().await?;
     Ok(end)
 }
 
@@ -121,7 +133,8 @@ async fn reaches(copy: &Private, request: &Request, target: Target) -> Result<bo
         Target::Time(time) => Some(format!("recovery_target_time={}", files::time_text(time))),
         Target::Before(position, _) => Some(format!("recovery_target_lsn={position}")),
     };
-    let mut settings = Vec::from_iter(RECOVERY.into_iter().chain(stop.as_deref()));
+    let mut settings = settings(request.purpose);
+    settings.extend(stop.as_deref());
     settings
         .extend(matches!(target, Target::Before(..)).then_some("recovery_target_inclusive=off"));
     copy.programs.doing("recovering");
@@ -145,13 +158,19 @@ fn explained(copy: &Private, error: Error) -> Error {
         Error::msg(format!("the archive has failed: {cause}"))
     } else if has_logged("stat() failed") {
         error.context(method::WRITES_ELSEWHERE)
-    } else if has_logged("could not locate required checkpoint") || has_logged("WAL ends before") {
+    } else if lacks_own_wal(copy) {
         error.context(
             "the archive lacks WAL that the backup itself needs: choose a time before that backup",
         )
     } else {
         error
     }
+}
+
+/// Whether recovery has failed because the WAL from the time of the backup is missing.
+pub(super) fn lacks_own_wal(copy: &Private) -> bool {
+    let signs = ["could not locate required checkpoint", "WAL ends before"];
+    signs.iter().any(|sign| !copy.logged(sign).is_empty())
 }
 
 async fn ended(copy: &Private) -> Result<End> {

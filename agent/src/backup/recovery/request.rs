@@ -1,6 +1,6 @@
 //! What a recovery is asked to do.
 
-use super::{History, Private, Programs};
+use super::{History, Place, Preference, Private, Programs};
 use crate::backup::repository::Repository;
 use anyhow::Result;
 use garden_config::AgentConfig;
@@ -53,6 +53,8 @@ impl Target {
 /// What the data is for. That decides where its tablespaces go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
+    /// Like [`Self::Copy`], but it is removed when its server stops.
+    Scratch,
     /// It may stay beside the original cluster. Tablespaces go below `DIR.tablespaces`.
     Copy,
     /// It may be renamed to a member's data directory, so it must have no tablespaces.
@@ -73,6 +75,10 @@ pub struct Request {
     pub system: Option<SystemId>,
     /// An archive that ends early or has a gap gives a warning instead of an error.
     pub accept_short: bool,
+    /// Which backup to use, and whether it may be damaged.
+    pub preference: Preference,
+    /// An earlier backup is tried if the chosen one proves to be damaged.
+    pub falls_back: bool,
     /// The recovery ends soon after the WAL that it must reach, instead of following a primary that may write faster.
     pub is_bounded: bool,
     /// What the data is for.
@@ -102,12 +108,21 @@ impl Request {
             history,
             system: None,
             accept_short: false,
+            preference: Preference::default(),
+            falls_back: true,
             is_bounded: false,
             purpose: Purpose::Copy,
             dir,
             wal_dir: None,
             work,
             config_file,
+        }
+    }
+
+    pub(super) fn place(&self) -> Place {
+        Place {
+            dir: self.dir.clone(),
+            wal_dir: self.wal_dir.clone(),
         }
     }
 

@@ -39,7 +39,7 @@ pub(super) fn admit(request: &Request) -> Result<()> {
             !has_map && targets.is_empty(),
             "the backup has tablespaces, which are not supported"
         ),
-        Purpose::Copy => ensure!(
+        Purpose::Scratch | Purpose::Copy => ensure!(
             !has_map && targets.iter().all(is_mapped),
             "the backup has tablespaces, which garden.restore_method must map below $DATA_DIR.tablespaces"
         ),
@@ -75,7 +75,7 @@ pub(super) fn may_create(copy: &Private, request: &Request) -> Result<bool> {
     let is_unused = fs::read_dir(path)?
         .flatten()
         .all(|dir| is_empty(dir.path()));
-    if request.purpose == Purpose::Copy || !is_unused {
+    if matches!(request.purpose, Purpose::Scratch | Purpose::Copy) || !is_unused {
         bail!(
             "a tablespace was created in {} after the backup, and the copy must not write there. Make a new backup, or choose an earlier time",
             path.display()
@@ -85,7 +85,22 @@ pub(super) fn may_create(copy: &Private, request: &Request) -> Result<bool> {
 }
 
 /// Removes the mapped tablespaces of a failed copy. Those at their original paths are left to the operator.
-pub(super) fn remove_all(request: &Request) -> Result<()> {
-    unlock(&request.dir);
-    remove(&below(&request.dir))
+pub(super) fn remove_all(dir: &Path) -> Result<()> {
+    unlock(dir);
+    remove(&below(dir))
+}
+
+/// Removes what pgBackRest has restored at the original paths, where it would refuse the next backup. It creates the
+/// links only after it has found the directories of this major version empty, so they hold nothing else.
+pub(super) fn remove_restored(dir: &Path, version: u32) -> Result<()> {
+    let own = format!("PG_{version}_");
+    for target in targets(dir).into_iter().filter(|target| target.exists()) {
+        for entry in fs::read_dir(target)? {
+            let entry = entry?;
+            if entry.file_name().to_string_lossy().starts_with(&own) {
+                remove(&entry.path())?;
+            }
+        }
+    }
+    Ok(())
 }

@@ -26,6 +26,7 @@ mod survey;
 mod verify;
 
 pub use copy::Progress;
+pub use restore::{Destination, Unreadable};
 pub use settings::{ARCHIVE_TIMEOUT, is_gate, supply};
 
 use anyhow::{Result, bail, ensure};

@@ -32,6 +32,11 @@ const ERROR_BYTES: u64 = 64 << 10;
 /// Receives the pieces of standard output.
 pub(super) type Sink<'a> = &'a mut (dyn FnMut(&str) + Send);
 
+/// An error that pgBackRest has reported, with its exit status.
+#[derive(Debug, thiserror::Error)]
+#[error("{1}")]
+pub(super) struct Failed(pub Option<i32>, String);
+
 /// One call of pgBackRest.
 #[derive(Clone)]
 pub(super) struct Call {
@@ -132,7 +137,7 @@ impl Call {
             Some(0) => Ok(true),
             Some(1) if may_miss && said.is_empty() => Ok(false),
             _ if said.is_empty() => bail!("pgBackRest has failed ({status})"),
-            _ => bail!("{}", failure::explain(&said, &self.secrets)),
+            code => bail!(Failed(code, failure::explain(&said, &self.secrets))),
         }
     }
 

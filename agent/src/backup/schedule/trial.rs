@@ -4,7 +4,9 @@
 
 use super::job::Job;
 use super::{Service, described};
-use crate::backup::recovery::{self, NoRoom, Programs, Request, Source};
+use crate::backup::recovery::{
+    self, NamesData, NoRoom, Preference, Programs, Purpose, Request, Source,
+};
 use crate::clock;
 use crate::postgres::{PgContext, pgdata};
 use anyhow::{Context, Result};
@@ -95,10 +97,27 @@ async fn prove(programs: &Programs, view: &ClusterView, assigned: &Assignment) -
     let main_file = pgdata::main_file(&config.postgresql);
     let request = Request {
         is_bounded: true,
+        purpose: Purpose::Scratch,
+        preference: Preference {
+            backup: assigned.backup.clone().filter(|_| !is_method),
+            accept_damage: false,
+        },
+        falls_back: false,
         ..Request::new(source, history, dir.clone(), home, main_file)
     };
-    let recovered = recovery::recover(programs, request).await?;
-    recovery::guarded(&dir, recovery::check(&recovered)).await?;
+    // `GET /backup` shows the error to anybody.
+    let without_names = |error: anyhow::Error| match error.downcast_ref::<NamesData>() {
+        Some(open) => {
+            tracing::warn!("the trial restore has failed: {error:#}");
+            anyhow::anyhow!("{open}: the log of {} has the details", config.name)
+        }
+        None => error,
+    };
+    let recovered = recovery::recover(programs, request).await;
+    let recovered = recovered.map_err(without_names)?;
+    let check = recovery::guarded(&dir, recovery::check(&recovered));
+    let checked = recovered.place.watched(programs, check).await;
+    checked.map_err(without_names)?;
     Ok(Proved {
         reached: recovered
             .last_commit

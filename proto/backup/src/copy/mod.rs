@@ -5,6 +5,7 @@ mod table;
 
 pub use table::{BadName, Table};
 
+use proto::procedure::Label;
 use proto::wal::{Lsn, Timeline};
 use serde::{Deserialize, Serialize};
 
@@ -30,6 +31,11 @@ pub struct Request {
     /// Whether the archive may end before `must_reach`.
     #[serde(default)]
     pub accept_short: bool,
+    /// The only backup that may be used.
+    pub backup: Option<Label>,
+    /// Whether the copy may have damaged pages.
+    #[serde(default)]
+    pub accept_damage: bool,
     /// How far the primary had written when the copy was requested.
     pub must_reach: Option<Lsn>,
     /// How many backups [`Point::BeforeDrop`] searches at most. Default: [`SEARCHED_BACKUPS`].
@@ -69,6 +75,11 @@ pub struct Status {
     pub timeline: Option<Timeline>,
     /// [`Request::accept_short`].
     pub accept_short: bool,
+    /// [`Request::backup`].
+    pub backup: Option<Label>,
+    /// [`Request::accept_damage`].
+    #[serde(default)]
+    pub accept_damage: bool,
     /// How far the copy is.
     pub stage: Stage,
     /// What the operator should know about its data.

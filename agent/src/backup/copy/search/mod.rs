@@ -11,7 +11,7 @@ mod scout;
 mod wal;
 
 use super::dump::{self, Found};
-use crate::backup::recovery::{self, Programs, Request, Target};
+use crate::backup::recovery::{self, Attempts, Programs, Request, Target};
 use anyhow::{Context, Result, ensure};
 use garden_backup::copy::Table;
 use garden_backup::copy::records::Record;
@@ -88,10 +88,11 @@ pub(super) async fn search(
 ) -> Result<Drops> {
     let (wanted, must_reach, mut searched) = (order.wanted, order.must_reach, 0);
     let (mut until, mut short) = (None::<Lsn>, None);
+    let mut attempts = Attempts::default();
     let mut nothing = format!("the search for the drop of {wanted} has failed");
     loop {
         recovery::create_private(&request.dir)?;
-        let laid_out = recovery::lay_out(programs, request, None).await;
+        let laid_out = recovery::lay_out(programs, request, &mut attempts).await;
         let (server, plan) = laid_out.with_context(|| nothing.clone())?;
         let scanned = recovery::guarded(&request.dir, async {
             let mut scout = Scout::open(server, plan.history).await?;

@@ -17,7 +17,7 @@ fn recover(cluster: &Cluster, options: &str) -> Result<String> {
     )
 }
 
-fn gives(cluster: &Cluster, options: &str, rows: &str) -> Result<String> {
+pub(super) fn gives(cluster: &Cluster, options: &str, rows: &str) -> Result<String> {
     let printed = recover(cluster, options)?;
     ensure!(
         printed.lines().any(|line| line == rows),
@@ -26,7 +26,7 @@ fn gives(cluster: &Cluster, options: &str, rows: &str) -> Result<String> {
     Ok(printed)
 }
 
-fn fails(cluster: &Cluster, options: &str, text: &str) -> Result<()> {
+pub(super) fn fails(cluster: &Cluster, options: &str, text: &str) -> Result<()> {
     let result = recover(cluster, options).map_err(|err| err.to_string());
     ensure!(
         result.as_ref().is_err_and(|said| said.contains(text)),
@@ -233,24 +233,5 @@ fn a_recovery_waits_for_a_busy_machine() {
             "PATRONI_POSTGRESQL_BIN_DIR=$PWD/slow TMPDIR=$PWD {agent} recover {config} --into copy"
         );
         shell(leader, &command).map(drop)
-    });
-}
-
-#[test]
-fn the_check_finds_a_damaged_index() {
-    cluster_test("recover_damaged", async {
-        let cluster = start(Setup::Owner, 1).await?;
-        let leader = whole(&cluster).await?;
-        order(leader, 1).await?;
-        leader.sql("CREATE INDEX by_n ON orders (n)").await?;
-        leader.sql("CHECKPOINT").await?;
-        let file = leader.sql("SELECT pg_relation_filepath('by_n')").await?;
-        shell(
-            leader,
-            &format!("echo damage | dd of=data/{file} bs=1 seek=12000 conv=notrunc"),
-        )?;
-        back_up(&cluster, Setup::Owner).await?;
-        gives(&cluster, "", "1")?;
-        fails(&cluster, "--check", "the copy has damaged pages")
     });
 }

@@ -1,8 +1,11 @@
 //! Which data a recovery gives: by `gardenctl restore`, by `garden-agent recover`, and in a bootstrap.
 
 mod bootstrap;
+mod damage;
 mod directory;
+mod latest;
 mod restores;
+mod room;
 mod upgrades;
 
 use anyhow::{Result, ensure};
