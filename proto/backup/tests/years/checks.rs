@@ -2,6 +2,7 @@
 
 use crate::leader::View;
 use crate::world::{DAY, Stored, World, along, stamp};
+use garden_backup::choice::Archive;
 use garden_backup::retention::Keep;
 use proto::time::WallTime;
 
@@ -26,6 +27,7 @@ pub enum Broken {
 
 impl World {
     pub fn check_restores(&mut self) -> Result<(), Broken> {
+        let found = self.choices();
         let is_good = |it: &Stored| {
             it.is_listed
                 && self.is_intact(&it.backup)
@@ -34,7 +36,7 @@ impl World {
         };
         if self.stored.iter().any(is_good)
             && !self
-                .recover(None)
+                .recover(&found, None)
                 .is_some_and(|it| it.is_sound && it.end == self.next)
         {
             return Err(Broken::IntactDataNotRestored);
@@ -56,7 +58,7 @@ impl World {
             return Ok(());
         }
         for target in [from, to, self.rng.i64(from.min(to)..=to)] {
-            if let Err(broken) = self.check_time(target) {
+            if let Err(broken) = self.check_time(&found, target) {
                 self.tell(format!(
                     "{} in the range from {} to {}",
                     stamp(target),
@@ -69,9 +71,9 @@ impl World {
         Ok(())
     }
 
-    fn check_time(&self, target: i64) -> Result<(), Broken> {
+    fn check_time(&self, found: &Archive, target: i64) -> Result<(), Broken> {
         let copy = self
-            .recover(Some(target))
+            .recover(found, Some(target))
             .filter(|it| it.is_sound)
             .ok_or(Broken::FalseRange)?;
         let then = self.commits.iter().filter(|(_, it)| it.real <= target);

@@ -21,6 +21,7 @@ impl World {
             17..19 => self.step_clock(),
             19 => self.create_tablespace(),
             20..22 => self.change_keep(),
+            22..60 if self.is_full => self.lower_keep(),
             _ => None,
         };
         if let Some(what) = what {
@@ -66,7 +67,8 @@ impl World {
             timeline: self.history.timeline.next(),
             switches,
         };
-        (self.next, self.outcome) = (number, None);
+        self.next = number;
+        self.has_hidden_damage |= self.outcome.take().is_some();
     }
 
     fn note_timeline(&mut self) {
@@ -83,7 +85,7 @@ impl World {
     fn restore_cluster(&mut self) -> Option<String> {
         let target = self.real - self.rng.i64(1..10 * DAY);
         let copy = self
-            .recover(Some(target))
+            .recover(&self.choices(), Some(target))
             .filter(|it| it.is_sound && self.clock.0 == 0)?;
         let left_out = self.commits.get(&along(&copy.history, copy.end))?.dated;
         let replaced = self.history.timeline;
@@ -150,7 +152,8 @@ impl World {
     }
 
     fn step_clock(&mut self) -> Option<String> {
-        (self.clock.0 == 0 && self.real - self.clock.1 > 100 * DAY).then_some(())?;
+        let was_right = !self.logbook.dates.is_empty();
+        (was_right && self.clock.0 == 0 && self.real - self.clock.1 > 100 * DAY).then_some(())?;
         let days = self.rng.choice([-365, -20, 20, 365])?;
         (self.clock, self.is_clock_recorded) = ((days * DAY, self.real), false);
         Some(format!("the clock steps by {days} days"))
@@ -161,6 +164,13 @@ impl World {
             .insert(u32::try_from(self.commits.len()).ok()?);
         self.commit(true);
         Some("a tablespace is created".into())
+    }
+
+    fn lower_keep(&mut self) -> Option<String> {
+        let applied = self.logbook.retention.as_ref()?.applied;
+        (self.writer == 0 && applied == Some(self.owed.into())).then_some(())?;
+        (self.keep, self.owed) = (Some(Keep::Full(1)), Keep::Full(1));
+        Some("keep is lowered".into())
     }
 
     fn change_keep(&mut self) -> Option<String> {

@@ -28,17 +28,15 @@ pub struct View {
 }
 
 impl World {
-    /// What a recovery reads.
+    /// What the repository lists, before it is judged.
     pub fn survey(&self) -> Survey {
         let (catalog, shelf, logbook) = (self.catalog(), self.shelf(), self.logbook.clone());
-        let mut survey = Survey {
+        Survey {
             catalog,
             shelf,
             logbook,
             ..Survey::default()
-        };
-        survey.judge(self.now());
-        survey
+        }
     }
 
     pub fn view(&self) -> View {

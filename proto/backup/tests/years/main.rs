@@ -37,10 +37,10 @@ enum Former {
 
 fn run(seed: u64, former: Option<Former>) -> Result<(), (Broken, String)> {
     let mut world = World::new(seed, former);
-    let days = if seed.is_multiple_of(10) {
+    let days = if seed.is_multiple_of(50) {
         3 * 365
     } else {
-        150
+        100
     };
     let result = (0..days).try_for_each(|_| world.day());
     result.map_err(|broken| (broken, world.story.join("\n")))

@@ -4,6 +4,7 @@ use crate::Former;
 use crate::world::{SIZE, SYSTEM, Stored, World, along, stamp};
 use garden_backup::choice::{Archive, Base, Branch, Damage, History, choose};
 use proto::wal::{Lsn, TimelineHistory};
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 /// The result of a recovery.
@@ -27,7 +28,8 @@ impl World {
         (first..self.next).find(is_lost).unwrap_or(self.next)
     }
 
-    fn choices(&self) -> Archive {
+    /// What a recovery reads from the repository.
+    pub fn choices(&self) -> Archive {
         let branch = |(history, _, began): &(TimelineHistory, i64, i64)| {
             let timeline = history.timeline;
             let last = self
@@ -42,7 +44,9 @@ impl World {
                 last_at: last.map(|(name, _)| stamp(self.commits[name].dated)),
             }
         };
-        let mut backups = Vec::from_iter(self.survey().catalog.backups.iter().map(Base::from));
+        let mut survey = self.survey();
+        survey.judge(self.now());
+        let mut backups = Vec::from_iter(survey.catalog.backups.iter().map(Base::from));
         if self.has(Former::InsistsOnTheNewest) {
             backups.iter_mut().for_each(|base| base.damage = None);
         }
@@ -58,13 +62,13 @@ impl World {
     }
 
     /// Recovers a copy to this time, or else to the end. `None` if that fails.
-    pub fn recover(&self, target: Option<i64>) -> Option<Restored> {
+    pub fn recover(&self, found: &Archive, target: Option<i64>) -> Option<Restored> {
         let whose = History::Own {
             system: SYSTEM,
             history: self.history.clone(),
             must_reach: None,
         };
-        let mut archive = self.choices();
+        let mut archive = Cow::Borrowed(found);
         loop {
             let plan = choose(&archive, &whose, target.map(stamp), None).ok()?;
             let stored = self.find(&plan.backup.label)?;
@@ -73,6 +77,7 @@ impl World {
             }
             (!self.has(Former::InsistsOnTheNewest)).then_some(())?;
             let failed = archive
+                .to_mut()
                 .backups
                 .iter_mut()
                 .find(|it| it.label == plan.backup.label)?;

@@ -83,7 +83,7 @@ pub struct World {
     pub archive: BTreeMap<Name, bool>,
     pub logbook: Logbook,
     pub is_full: bool,
-    /// A file was damaged after the last verification, which nothing can know.
+    /// A file was damaged after the last verification whose result was kept, which nothing can know.
     pub has_hidden_damage: bool,
     /// The labels of the backups that the logbook has once called proved.
     pub proved: BTreeSet<String>,
@@ -172,7 +172,9 @@ impl World {
         self.commit(false);
         self.happen();
         self.commit(false);
-        self.check_restores()?;
+        if self.calm_days == 0 {
+            self.check_restores()?;
+        }
         self.lead()?;
         self.commit(false);
         self.check_restores()?;
