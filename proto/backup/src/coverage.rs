@@ -336,6 +336,7 @@ impl Coverage {
             .filter(|it| !clock::is_future(*it, now));
         let is_good = |it: &Backup| it.flaw.is_none() && !clock::is_future(it.start, now);
         (reaches_end(full)
+            && contents.survey.shelf.is_last_full(&full.label)
             && set.iter().all(is_good)
             && Some(end_of_second(full.start)) > complete_since)
             .then_some((full, newest))

@@ -23,6 +23,8 @@ pub struct Shelf {
     pub folders: BTreeMap<String, Folder>,
     /// The latest time in any label, read as UTC. Labels of expired backups count, as they do for pgBackRest.
     latest: Option<WallTime>,
+    /// The highest label in pgBackRest's history of finished backups.
+    last_finished: String,
 }
 
 /// The latest time in a label such as `20270108-174134F_20270109-020000D`; `None` for any other name.
@@ -45,6 +47,11 @@ impl Shelf {
         if first == "backup.history" {
             let label = rest.split(['/', '.']).nth(1);
             self.latest = self.latest.max(label.and_then(time_of));
+            if let Some(label) =
+                label.filter(|it| time_of(it).is_some() && **it > *self.last_finished)
+            {
+                self.last_finished = label.to_owned();
+            }
             return;
         }
         if !self.folders.contains_key(first) {
@@ -72,6 +79,12 @@ impl Shelf {
     pub fn unlisted(&self, catalog: &Catalog) -> impl Iterator<Item = (&String, &Folder)> {
         let all = self.folders.iter();
         all.filter(|(label, _)| catalog.labels().all(|listed| listed != *label))
+    }
+
+    /// Whether a backup can still build on this full one. Its label would be below that of a later full backup, even
+    /// of one that is gone.
+    pub fn is_last_full(&self, label: &str) -> bool {
+        self.last_finished.split('_').next() <= Some(label)
     }
 
     /// By how many seconds the next label must be ahead of UTC. pgBackRest refuses a label below an earlier one, which

@@ -6,6 +6,8 @@ use chaos_tests::backups::await_backups;
 use chaos_tests::procedures::whole;
 use chaos_tests::{cluster_test, process};
 use serde_json::json;
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 /// Moves the clock by `SHIFT` seconds, and refuses the link `latest` if `NO_LINKS` is set.
@@ -40,8 +42,21 @@ async fn restart(site: &Site, name: &str, value: &str) -> Result<()> {
             .arg(&library);
         process::tool(compile, LIBRARY)?;
     }
+    // The agent passes only some variables on to pgBackRest.
+    let (dir, library) = (site.cluster.dir(), library.display().to_string());
+    let export = if name == "TZ" {
+        String::new()
+    } else {
+        format!("LD_PRELOAD={library} {name}={value}")
+    };
+    let script = format!("#!/bin/sh\nPATH=${{PATH#*:}} {export} exec pgbackrest \"$@\"\n");
+    std::fs::write(dir.join("pgbackrest"), script)?;
+    std::fs::set_permissions(dir.join("pgbackrest"), Permissions::from_mode(0o755))?;
+    let chosen = std::env::var("GARDEN_PGBACKREST").unwrap_or_else(|_| "/usr/bin".into());
+    let path = format!("{}:{chosen}:/usr/bin:/bin", dir.display());
     let variables = [
-        ("LD_PRELOAD".into(), library.display().to_string()),
+        ("LD_PRELOAD".into(), library),
+        ("PATH".into(), path),
         (name.into(), value.into()),
     ];
     site.leader()?.stop_agent()?;

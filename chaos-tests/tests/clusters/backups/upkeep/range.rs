@@ -32,6 +32,8 @@ fn a_backup_whose_files_are_removed_is_not_restorable() {
 
 /// Damages a segment before the newest backup in three ways.
 async fn finds_damage(site: &Site) -> Result<()> {
+    let impatient = json!({"garden": {"backup": {"options": {"job-retry": 0}}}});
+    site.leader()?.reconfigure(&impatient).await?;
     let mut from = 0;
     for damage in ["truncated", "changed", "replaced"] {
         let (other, segment) = (site.order().await?, site.order().await?);
@@ -54,14 +56,14 @@ async fn finds_damage(site: &Site) -> Result<()> {
 #[test]
 fn the_weekly_check_finds_damaged_wal_before_the_newest_backup() {
     cluster_test("damaged_wal", async {
-        finds_damage(&Site::new(200, json!({"options": {"job-retry": 0}})).await?).await
+        finds_damage(&Site::new(200, json!({})).await?).await
     });
 }
 
 #[test]
 fn a_large_repository_is_verified_in_shares() {
     cluster_test("verified_in_shares", async {
-        let site = Site::new(200, json!({"options": {"job-retry": 0}})).await?;
+        let site = Site::new(200, json!({})).await?;
         // A sparse file that only the agent counts.
         let stray = site.share.0.join("archive/garden/stray");
         fs::create_dir(&stray)?;
