@@ -6,7 +6,8 @@
 //! `wal_limit`.
 //!
 //! The worst cases: a file that is in transit during a take-over still arrives, on the former writer's timeline. And a
-//! member that has not reached etcd since its site was promoted or demoted acts on the site's former role.
+//! member that has not reached etcd since its site was promoted or demoted acts on the site's former role. If etcd
+//! loses the token twice before all members have it, with a take-over in between, the cluster may seem to be replaced.
 
 use super::{Note, OwnerRecord, Standing};
 use std::fmt;

@@ -304,6 +304,11 @@ impl<'a> Round<'a> {
         takes_over: bool,
     ) -> Or<Access> {
         let (catalog, archive) = (self.catalog()?, self.archive(system)?);
+        // The directory was unmounted between the two readings. An empty archive would pass every check below.
+        let mut own = catalog.databases.iter().filter(|db| db.system == system);
+        if archive.is_empty() && own.any(|db| db.last_segment.is_some()) {
+            return fail(Refusal::Elsewhere);
+        }
         // The operator's archive_command has gone on meanwhile, and its files must not seem to be ahead of the primary.
         let primary = self.primary()?;
         let is_current = catalog.current().is_none_or(|db| db.system == system);

@@ -299,6 +299,20 @@ fn no_random_sequence_of_faults_does() {
     println!("{complete} of {runs} runs had to end with a complete archive");
 }
 
+#[test]
+fn a_copy_does_not_take_a_directory_that_is_briefly_unmounted_for_an_empty_archive() {
+    for before in 6..8 {
+        let mut trial = Trial::new(Start::Unrecorded, Rules::REAL);
+        let steps = |count| vec![Event::Step(1, 0); count];
+        let events = [steps(before), vec![Event::Mount(1, 0, false)], steps(3)].concat();
+        let played = events.into_iter().try_for_each(|event| trial.apply(event));
+        played
+            .and_then(|()| trial.settle())
+            .expect("no rule is broken");
+        assert_eq!(trial.holder(), Some(0));
+    }
+}
+
 fn is_found(rules: Rules, expected: &str) {
     let broken = every_interruption(rules).expect_err("the mistake is found");
     assert!(broken.contains(expected), "{broken}");

@@ -309,7 +309,9 @@ impl Trial {
                     // The other site has all WAL of a standby cluster that has never opened its gate.
                     let note = passed.note.as_ref();
                     let has_opened = note.is_some_and(|note| note.claim.repository.is_some());
-                    let is_writer = holds && self.held_since <= passed.began;
+                    // A cluster that has lost the token of its own take-over cannot tell that from another cluster's.
+                    let has_lost = past.has_forgotten && past.was_asked;
+                    let is_writer = holds && self.held_since <= passed.began && !has_lost;
                     let is_spare = cluster.is_standby_cluster && !has_opened;
                     require(!is_writer || is_spare, "the writer's WAL was discarded")?;
                     let is_asked =
