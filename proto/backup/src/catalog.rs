@@ -1,7 +1,6 @@
 //! What a repository holds, as pgBackRest's `info` describes it.
 
 pub use super::listing::{ArchivedTimeline, Hole};
-pub use super::ownership::{Dropped, Led, OwnerRecord};
 
 use proto::ids::SystemId;
 use proto::time::WallTime;

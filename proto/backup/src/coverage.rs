@@ -4,9 +4,10 @@
 //! caused it. The backups are those that [`starts`] gives to a restore. The worst case is a file that is listed but
 //! damaged, until a verification has read it.
 
-use crate::catalog::{ArchivedTimeline, Backup, Dropped, Kind};
+use crate::catalog::{ArchivedTimeline, Backup, Kind};
 use crate::choice::replacement::is_restore;
 use crate::choice::{Base, starts};
+use crate::ownership::Dropped;
 use crate::room::Room;
 use crate::state::{Gap, Restorable};
 use crate::{Survey, clock};

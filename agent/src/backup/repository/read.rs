@@ -3,8 +3,9 @@
 use super::run::Call;
 use super::{Repository, blocking, failure, notes};
 use anyhow::{Context, Result, anyhow, ensure};
-use garden_backup::catalog::{ArchivedTimeline, Catalog, Dropped, OwnerRecord};
+use garden_backup::catalog::{ArchivedTimeline, Catalog};
 use garden_backup::listing::Listing;
+use garden_backup::ownership::{Dropped, OwnerRecord};
 use proto::ids::SystemId;
 use proto::time::WallTime;
 use proto::wal::TimelineHistory;

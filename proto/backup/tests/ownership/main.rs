@@ -23,9 +23,31 @@ enum Scene {
     Just(Event),
 }
 
+fn take_over(c: usize) -> [Scene; 5] {
+    let (ask, other) = (Scene::Just(Event::Ask(c)), Scene::Archive(1 - c));
+    [other, ask, Scene::Lead(c), other, Scene::Archive(c)]
+}
+
+fn swap(c: usize) -> [Scene; 5] {
+    let [write, swap] = [Event::Write(1 - c), Event::Swap(c)].map(Scene::Just);
+    [
+        write,
+        swap,
+        Scene::Lead(c),
+        Scene::Archive(c),
+        Scene::Lead(1 - c),
+    ]
+}
+
+fn promote(c: usize) -> [Scene; 5] {
+    let [write, promote] = [Event::Write(1 - c), Event::Promote(c)].map(Scene::Just);
+    let archive = Scene::Archive(c);
+    [write, promote, archive, Scene::Lead(c), archive]
+}
+
 /// What operators do, with the cluster that writes in the end.
 fn stories() -> Vec<(Start, Vec<Scene>, usize)> {
-    use Event::{Ask, Demote, Failover, Promote, Swap, Write};
+    use Event::{Ask, Demote, Failover};
     use Scene::{Archive, Just, Lead, Round};
     let both = [
         Lead(0),
@@ -35,34 +57,7 @@ fn stories() -> Vec<(Start, Vec<Scene>, usize)> {
         Round(0, 1),
         Round(1, 1),
     ];
-    let take_over = |c| {
-        [
-            Archive(1 - c),
-            Just(Ask(c)),
-            Lead(c),
-            Archive(1 - c),
-            Archive(c),
-        ]
-    };
-    let swap = |c| {
-        [
-            Just(Write(1 - c)),
-            Just(Swap(c)),
-            Lead(c),
-            Archive(c),
-            Lead(1 - c),
-        ]
-    };
     let failover = [Just(Failover(0, 1)), Archive(0), Lead(0), Archive(0)];
-    let promote = |c| {
-        [
-            Just(Write(1 - c)),
-            Just(Promote(c)),
-            Archive(c),
-            Lead(c),
-            Archive(c),
-        ]
-    };
     vec![
         (Start::Empty, [&both[..], &failover].concat(), 0),
         (
