@@ -63,7 +63,7 @@ impl Stage<'_> {
             }
             Act::ClockStep => {
                 let info = self.part("backup").join("backup.info");
-                damage::age(leader, &info, self.random.i64(10..400))?;
+                backups::age(leader, &info, &[self.random.i64(10..400); 32])?;
                 // pgBackRest rounds the end of a backup to seconds.
                 sleep(Duration::from_secs(1)).await;
                 self.aged = Some(Instant::now());

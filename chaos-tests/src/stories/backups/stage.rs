@@ -86,7 +86,7 @@ impl<'c> Stage<'c> {
     /// Creates the tables before the first backup, so that every restorable time has them.
     pub async fn start(cluster: &'c Cluster, seed: u64) -> Result<Self> {
         let dir = backups::repository(cluster);
-        let off = json!({"repository": dir, "verify": "off", "full": "off", "incremental": "off"});
+        let off = json!({"repository": dir, "same_disk": true, "verify": "off", "full": "off", "incremental": "off"});
         backups::start_with(cluster, &off).await?;
         let leader = whole(cluster).await?;
         create_table(leader.postgres_port).await?;
