@@ -214,6 +214,9 @@ impl Stage<'_> {
         member.sql(&insert).await?;
         let reads = |state: &Value| state["access"]["reads"].is_object();
         state_until(member, "only reads", reads).await?;
-        archive_all(member).await.map(drop)
+        // Its archiver gets a segment and the time to offer it, which the repository must not accept.
+        member.sql("SELECT pg_switch_wal()").await?;
+        sleep(Duration::from_secs(2)).await;
+        Ok(())
     }
 }
