@@ -86,6 +86,14 @@ pub struct News {
 }
 
 impl Logbook {
+    /// Stands in for a damaged logbook. Nothing is proved, and nothing expires unless `keep` is set.
+    pub fn lost() -> Self {
+        Self {
+            retention: Some(Recorded::default()),
+            ..Self::default()
+        }
+    }
+
     /// Records a verification, unless it or a later one is recorded.
     pub fn note_verification(&mut self, outcome: &Outcome) {
         let number = outcome.verification.number;

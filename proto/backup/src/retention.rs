@@ -97,7 +97,7 @@ pub struct Setting {
 }
 
 /// The retention in a repository's logbook.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recorded {
     /// `None`: nothing expires until `keep` is set.
     pub applied: Option<Retention>,

@@ -95,6 +95,46 @@ impl Report {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::logbook::Verification;
+    use proto::ids::SystemId;
+    use proto::wal::Lsn;
+
+    #[test]
+    fn shares_reach_each_backup_in_turn() {
+        let backup = |number: u64| {
+            let fields = serde_json::json!({"label": format!("{number}F"), "kind": "full", "start": 0, "stop": 0, "timeline": 1,
+                "start_lsn": Lsn(1), "stop_lsn": Lsn(2), "first_segment": "", "last_segment": "", "size": 9, "stored": 10,
+                "system": SystemId(7), "version": 15, "has_damaged_pages": false});
+            serde_json::from_value(fields).unwrap()
+        };
+        let mut survey = Survey::default();
+        survey.catalog.backups = (1..=5).map(backup).collect();
+        assert_eq!(scope(&survey, 10, 60, None), Scope::Whole);
+        let mut read = |number: u64, urgent| {
+            let Scope::Share(labels, 20) = scope(&survey, 10, 40, urgent) else {
+                panic!("a share")
+            };
+            for label in &labels {
+                survey
+                    .logbook
+                    .backups
+                    .entry(label.clone())
+                    .or_default()
+                    .verified_in = number;
+            }
+            labels.join(" ")
+        };
+        assert_eq!(
+            [read(1, None), read(2, None), read(3, Some("3F"))],
+            ["5F 4F", "3F 2F", "3F 1F"]
+        );
+        let overdrawn = Verification {
+            overdrawn: 20,
+            ..Verification::default()
+        };
+        survey.logbook.verification = Some(overdrawn);
+        assert_eq!(scope(&survey, 10, 40, None), Scope::Share(Vec::new(), 20));
+    }
 
     #[test]
     fn the_report_of_pgbackrest_is_read() {

@@ -114,11 +114,14 @@ impl Repository {
     }
 
     async fn logbook(&self, cancel: &CancellationToken) -> Result<Logbook> {
-        let file = (LOGBOOK, "set garden.backup.keep, and remove that file");
+        let file = (LOGBOOK, "the leader replaces it");
         let read =
             async { read::own_file(&self.request(&[]).await?, &self.stanza, file, cancel).await };
-        let found = read.await.map_err(|error| self.unreadable(error))?;
-        Ok(found.map(|(logbook, _)| logbook).unwrap_or_default())
+        match read.await {
+            Ok(found) => Ok(found.map(|(logbook, _)| logbook).unwrap_or_default()),
+            Err(error) if error.is::<serde_json::Error>() => Ok(Logbook::lost()),
+            Err(error) => Err(self.unreadable(error.context(LOGBOOK))),
+        }
     }
 
     /// The OIDs of a backup's tablespaces, or why pgBackRest cannot read its manifest.

@@ -1,7 +1,7 @@
 //! Nothing expires that is still needed, and a full repository can be thinned.
 
 use super::{Site, scratch};
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use chaos_tests::backups::{self, state_until};
 use chaos_tests::cluster_test;
 use serde_json::json;
@@ -82,6 +82,26 @@ fn only_a_change_of_keep_shortens_the_retention() {
         // The interval of 30 days does not count, because a step of the clock would look the same.
         site.set(json!({"keep": "15d"})).await?;
         site.until_labels(&Vec::from_iter(&labels[1..])).await
+    });
+}
+
+#[test]
+fn a_damaged_logbook_stops_the_expiry_but_not_the_backups() {
+    cluster_test("damaged_logbook", async {
+        let site = Site::new(200, json!({"keep": 20})).await?;
+        site.set(json!({"keep": null})).await?;
+        week_passes(&site).await?;
+        let files = backups::files(&site.share.0);
+        let logbook = files.iter().find(|it| it.ends_with("garden-backups.json"));
+        std::fs::File::options()
+            .write(true)
+            .open(logbook.context("a logbook")?)?
+            .set_len(100)?;
+        site.fails("list --check", "the intended retention is unknown")
+            .await?;
+        let new = site.back_up("--full").await?;
+        site.set(json!({"keep": 1})).await?;
+        site.until_labels(&[&new]).await
     });
 }
 

@@ -6,11 +6,9 @@ use chaos_tests::backups::await_backups;
 use chaos_tests::procedures::whole;
 use chaos_tests::{cluster_test, process};
 use serde_json::json;
-use std::fs::Permissions;
-use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
-/// Moves the clock by `SHIFT` seconds, and refuses the link `latest` if `NO_LINKS` is set.
+/// Moves PostgreSQL's clock by `SHIFT` seconds, and refuses the link `latest` if `NO_LINKS` is set.
 const LIBRARY: &str = r#"
 #define _GNU_SOURCE
 #include <errno.h>
@@ -18,13 +16,12 @@ const LIBRARY: &str = r#"
 #include <stdlib.h>
 #include <string.h>
 #include <sys/syscall.h>
-#include <time.h>
+#include <sys/time.h>
 #include <unistd.h>
-time_t time(time_t *result) {
-    struct timespec now;
-    clock_gettime(CLOCK_REALTIME, &now);
-    if (getenv("SHIFT")) now.tv_sec += atol(getenv("SHIFT"));
-    return result ? *result = now.tv_sec : now.tv_sec;
+int gettimeofday(struct timeval *now, void *zone) {
+    int result = syscall(SYS_gettimeofday, now, zone);
+    if (getenv("SHIFT")) now->tv_sec += atol(getenv("SHIFT"));
+    return result;
 }
 int symlink(const char *target, const char *path) {
     if (getenv("NO_LINKS") && strstr(path, "/repository/")) return errno = EOPNOTSUPP, -1;
@@ -32,7 +29,7 @@ int symlink(const char *target, const char *path) {
 }
 "#;
 
-/// Restarts the agent with this variable. pgBackRest dates a backup by `time`.
+/// Restarts the agent with this variable. pgBackRest dates a backup by PostgreSQL's clock.
 async fn restart(site: &Site, name: &str, value: &str) -> Result<()> {
     let library = site.cluster.dir().join("faults.so");
     if !library.exists() {
@@ -42,21 +39,8 @@ async fn restart(site: &Site, name: &str, value: &str) -> Result<()> {
             .arg(&library);
         process::tool(compile, LIBRARY)?;
     }
-    // The agent passes only some variables on to pgBackRest.
-    let (dir, library) = (site.cluster.dir(), library.display().to_string());
-    let export = if name == "TZ" {
-        String::new()
-    } else {
-        format!("LD_PRELOAD={library} {name}={value}")
-    };
-    let script = format!("#!/bin/sh\nPATH=${{PATH#*:}} {export} exec pgbackrest \"$@\"\n");
-    std::fs::write(dir.join("pgbackrest"), script)?;
-    std::fs::set_permissions(dir.join("pgbackrest"), Permissions::from_mode(0o755))?;
-    let chosen = std::env::var("GARDEN_PGBACKREST").unwrap_or_else(|_| "/usr/bin".into());
-    let path = format!("{}:{chosen}:/usr/bin:/bin", dir.display());
     let variables = [
-        ("LD_PRELOAD".into(), library),
-        ("PATH".into(), path),
+        ("LD_PRELOAD".into(), library.display().to_string()),
         (name.into(), value.into()),
     ];
     site.leader()?.stop_agent()?;
