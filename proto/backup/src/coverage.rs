@@ -97,7 +97,7 @@ impl Lineage {
     }
 
     /// In the order of the history. The segment in which a timeline ends is read from the next timeline.
-    fn missing(&self, contents: &Contents) -> Vec<Missing> {
+    fn missing(&self, contents: &Contents, dropped: Option<&Dropped>) -> Vec<Missing> {
         let ends = self.history.switches.iter().map(|s| (s.parent, s.switch));
         let (mut all, mut begin) = (Vec::new(), 0);
         for (timeline, end) in ends.chain([(self.history.timeline, contents.archived)]) {
@@ -134,6 +134,16 @@ impl Lineage {
             }
         }
         all.sort_by_key(|gap| gap.segments.start);
+        if let Some(newer) = dropped.filter(|last| contents.dropped.as_ref() != Some(last)) {
+            all.push(Missing {
+                segments: self.segment(contents.archived)..u64::MAX,
+                cause: format!(
+                    "garden.backup.wal_limit has dropped WAL files up to {}",
+                    newer.segment
+                ),
+                is_damage: false,
+            });
+        }
         all
     }
 
@@ -250,17 +260,7 @@ impl Coverage {
         dropped: Option<&Dropped>,
         now: WallTime,
     ) -> Self {
-        let mut missing = lineage.missing(contents);
-        if let Some(newer) = dropped.filter(|last| contents.dropped.as_ref() != Some(last)) {
-            missing.push(Missing {
-                segments: lineage.segment(contents.archived)..u64::MAX,
-                cause: format!(
-                    "garden.backup.wal_limit has dropped WAL files up to {}",
-                    newer.segment
-                ),
-                is_damage: false,
-            });
-        }
+        let missing = lineage.missing(contents, dropped);
         let all = &contents.survey.catalog.backups;
         let (own, others): (Vec<_>, Vec<_>) = all.iter().partition(|backup| lineage.has(backup));
         let next_gap = |backup: &Backup| {

@@ -40,6 +40,37 @@ impl Segment {
     }
 }
 
+/// The segments that the agent reads itself: the suspects, and the next share.
+#[derive(Default)]
+struct Selection {
+    /// The directory of the present database, with a slash. `archive-get` reaches no other.
+    own: String,
+    suspects: BTreeSet<String>,
+    /// What is left of the share, and the last segment in it.
+    bytes: u64,
+    cursor: Option<String>,
+    has_more: bool,
+    chosen: Vec<Segment>,
+}
+
+impl Selection {
+    fn offer(&mut self, segment: Segment) {
+        if !segment.key.starts_with(&self.own) {
+            return;
+        }
+        let is_next = Some(&segment.key) > self.cursor.as_ref();
+        let is_in_share = is_next && self.bytes > 0;
+        self.has_more |= is_next && !is_in_share;
+        if is_in_share {
+            self.bytes = self.bytes.saturating_sub(segment.bytes);
+            self.cursor = Some(segment.key.clone());
+        }
+        if is_in_share || self.suspects.contains(&segment.key) {
+            self.chosen.push(segment);
+        }
+    }
+}
+
 impl Repository {
     /// Verifies the repository, or a share of it that includes the backup `urgent`. The caller completes the outcome.
     ///
@@ -58,11 +89,18 @@ impl Repository {
         let share = verification::share(survey, LEAST_SHARE);
         let scope = verification::scope(survey, wal_bytes, share, urgent);
         let (mut report, mut spent) = (Report::default(), last.overdrawn);
-        let mut wal_share = 0;
+        let mut wal = Selection {
+            own: format!(
+                "{}/",
+                survey.catalog.current().map_or("", |db| &db.directory)
+            ),
+            cursor: last.cursor,
+            ..Selection::default()
+        };
         match &scope {
             Scope::Whole => self.read_backups(None, &mut report, cancel).await?,
             Scope::Share(labels, bytes) => {
-                wal_share = *bytes;
+                wal.bytes = *bytes;
                 for label in labels {
                     let known = report.backups.len();
                     if !report.backups.contains_key(label) {
@@ -76,35 +114,19 @@ impl Repository {
                 }
             }
         }
-        let (mut cursor, mut again, mut has_more) = (last.cursor, Vec::new(), false);
-        let own = format!(
-            "{}/",
-            survey.catalog.current().map_or("", |db| &db.directory)
-        );
-        let mut choose = |segment: Segment| {
-            let is_next = Some(&segment.key) > cursor.as_ref() && segment.key.starts_with(&own);
-            let is_suspect = survey.logbook.damaged_wal.contains(&segment.key)
-                || segment
-                    .key
-                    .strip_prefix(&own)
-                    .is_some_and(|name| report.suspects.contains(name));
-            let is_in_share = is_next && wal_share > 0;
-            has_more |= is_next && !is_in_share;
-            if is_in_share {
-                wal_share = wal_share.saturating_sub(segment.bytes);
-                cursor = Some(segment.key.clone());
-            }
-            again.extend(
-                (is_in_share || (is_suspect && segment.key.starts_with(&own))).then_some(segment),
-            );
-        };
-        self.segments(&mut choose, cancel).await?;
+        let named = report
+            .suspects
+            .iter()
+            .map(|name| format!("{}{name}", wal.own));
+        wal.suspects = named.chain(survey.logbook.damaged_wal.clone()).collect();
+        self.segments(&mut |segment| wal.offer(segment), cancel)
+            .await?;
         let is_whole = scope == Scope::Whole;
         Ok(Outcome {
             verification: Verification {
                 number: last.number + 1,
                 is_whole,
-                cursor: cursor.filter(|_| has_more && !is_whole),
+                cursor: wal.cursor.filter(|_| wal.has_more && !is_whole),
                 overdrawn: if is_whole {
                     0
                 } else {
@@ -113,7 +135,7 @@ impl Repository {
                 ..Verification::default()
             },
             backups: report.backups,
-            damaged_wal: self.damaged(again, data_dir, cancel).await?,
+            damaged_wal: self.damaged(wal.chosen, data_dir, cancel).await?,
             proves: false,
         })
     }

@@ -203,7 +203,8 @@ fn another_document_is_not_taken_for_a_state() {
 fn the_summary_does_not_present_an_old_listing_as_current() {
     let text = |changes| summary(reply(&changes).state().unwrap());
     let period = "restorable from 1970-04-10 15:00:00 UTC to 1970-04-11 00:00:00 UTC; last proved at 1970-04-10 16:00:00 UTC";
-    assert_eq!(text(json!({})), period);
+    let checked = format!("{period}; checked at 1970-04-11 00:00:00 UTC");
+    assert_eq!(text(json!({})), checked);
     let stale = text(json!({"error": "e", "read_at": ago(1)}));
     assert_eq!(stale, format!("as of 1970-04-10 23:00:00 UTC: {period}"));
 }
