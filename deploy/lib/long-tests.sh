@@ -37,7 +37,7 @@ long_tests_of() {
 
 long_models() { long_tests_of models 'all()'; }
 
-long_backup_model() { long_tests_of years 'all()' --success-output final; }
+long_backup_model() { long_tests_of 'years ownership' 'all()' --success-output final; }
 
 long_schedules() { long_tests_of simulated 'not test(new_seeds)' --success-output final; }
 

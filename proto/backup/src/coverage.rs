@@ -316,7 +316,7 @@ impl Coverage {
             sound,
             period: run.first().zip(run.last()).map(|(first, last)| Restorable {
                 from: end_of_second(first.stop),
-                to: end_of_second(last.stop),
+                to: last.stop.max(end_of_second(first.stop)),
             }),
             is_open,
         }
@@ -343,7 +343,8 @@ impl Coverage {
             .then_some((full, newest))
     }
 
-    /// `archived_at` is when the last archived segment was written.
+    /// `archived_at` is the time of the [`crate::mark::Mark`] in the repository. The period has only one moment if
+    /// nothing is known to follow its only backup.
     pub fn restorable(&self, archived_at: Option<WallTime>, now: WallTime) -> Option<Restorable> {
         let mut period = self.period?;
         if let Some(at) = archived_at.filter(|at| self.is_open && !clock::is_future(*at, now)) {
@@ -453,8 +454,8 @@ mod tests {
             (&[], &[], "never, due"),
             (&[(1, 3), (3, 12)], &[], "4-99"),
             (&[(1, 3), (1, 5), (3, 12)], &[8], "13-99, gap"),
-            (&[(1, 3), (1, 5)], &[9], "4-6, gap, due"),
-            (&[(1, 3), (3, 12)], &[19], "4-13, gap, due"),
+            (&[(1, 3), (1, 5)], &[9], "4-5, gap, due"),
+            (&[(1, 3), (3, 12)], &[19], "4-12, gap, due"),
             (&[(1, 3), (3, 12)], &[12], "4-4, gap, due"),
             (&[(1, 5)], &[3], "6-99"),
             (&[(1, 3), (1, 11)], &[], "4-99, due"),
@@ -504,11 +505,11 @@ mod tests {
             (|c| of(c, 0).has_damaged_pages = true, "6-99"),
             (|c| of(c, 2).has_damaged_pages = true, "4-99"),
             (|c| misdate(c, 1), "13-99"),
-            (|c| misdate(c, 2), "4-6"),
+            (|c| misdate(c, 2), "4-5"),
             (|c| damage(c, "15-1/000000010000000000000007"), "13-99, gap"),
             (
                 |c| damage(c, "15-1/00000003000000000000000E"),
-                "4-13, gap, due",
+                "4-12, gap, due",
             ),
             (|c| damage(c, "14-1/000000010000000000000007"), "4-99"),
             (|c| add_tablespace(c, "12F"), "13-99"),

@@ -10,6 +10,7 @@ pub mod due;
 pub mod expiry;
 pub mod listing;
 pub mod logbook;
+pub mod mark;
 pub mod outage;
 pub mod ownership;
 pub mod record;

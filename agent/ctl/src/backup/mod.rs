@@ -95,7 +95,7 @@ async fn verify(watch: Watch<'_>, member: Option<String>) -> CtlResult<()> {
         let attempt = state.last_backup_attempt.as_ref();
         let error = attempt.filter(|_| attempt != earlier.as_ref() && state.restorable.is_none());
         // The verification of the files follows the trial.
-        let trial = trial.filter(|_| !state.verification_is_due);
+        let trial = trial.filter(|it| it.error.is_some() || !state.verification_is_due);
         trial.map(Ok).or_else(|| error?.error.clone().map(Err))
     };
     let (Leader { state, .. }, ended) = watch.follow("trial restore", has_ended).await?;

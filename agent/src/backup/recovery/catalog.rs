@@ -8,6 +8,8 @@ use anyhow::{Context, Result, bail, ensure};
 use garden_backup::Backup;
 use garden_backup::catalog::{ArchivedTimeline, Catalog};
 use garden_backup::choice::{Archive, Base, Branch, Damage, Plan, Refusal, choose_with};
+use garden_backup::clock::is_future;
+use garden_backup::mark::Mark;
 use jiff::Timestamp;
 use proto::ids::SystemId;
 use proto::time::WallTime;
@@ -70,6 +72,15 @@ pub(super) async fn restore(
     files::adopt(&copy, request).await?;
     let archive = found.archive(controldata::read_all(&copy.ctx).await?.wal_segment);
     plan.archived = archive.end_of(&plan.history);
+    if request.target.time().is_some() {
+        let dated = found.backups.iter().filter(|backup| !backup.is_misdated);
+        plan.marks.extend(dated.map(Mark::from));
+        let system = plan.marks.first().map(|mark| mark.system);
+        let last = repository.mark(&programs.cancel).await;
+        plan.marks.extend(
+            last.filter(|it| Some(it.system) == system && !is_future(it.at, crate::clock::wall())),
+        );
+    }
     Ok((plan, repository.restore_command()))
 }
 

@@ -10,6 +10,7 @@ use anyhow::{Error, Result, bail, ensure};
 use garden_backup::choice::Plan;
 use jiff::{SignedDuration, Timestamp};
 use proto::ids::SystemId;
+use proto::time::WallTime;
 use proto::wal::{Lsn, Timeline, TimelineHistory};
 use std::path::Path;
 
@@ -88,11 +89,12 @@ async fn compared(copy: &Private, request: &Request, plan: &Plan) -> Result<End>
             ),
             None => format!("the archive has no commit after {}", since(last_commit)),
         };
-        ensure!(
-            request.accept_short,
-            "{text}: give an earlier time, or add --accept-short to keep the data up to there"
-        );
-        shortfall = Some(text);
+        shortfall = Some(text).filter(|_| !is_covered(copy, request, plan));
+        if let Some(text) = shortfall.as_ref().filter(|_| !request.accept_short) {
+            bail!(
+                "{text}: give an earlier time, or add --accept-short to keep the data up to there"
+            );
+        }
         reaches(copy, request, Target::Latest).await?;
     }
     let mut end = ended(copy).await?;
@@ -200,6 +202,15 @@ async fn ended(copy: &Private) -> Result<End> {
 fn stopped_at(copy: &Private) -> Option<Lsn> {
     let text = copy.logged("redo done at").pop()?;
     text.split(' ').next()?.parse().ok()
+}
+
+/// Whether a recovery that has stopped before its target has all commits up to that time nevertheless.
+fn is_covered(copy: &Private, request: &Request, plan: &Plan) -> bool {
+    let (Target::Time(time), Some(reached)) = (request.target, stopped_at(copy)) else {
+        return false;
+    };
+    let mut marks = plan.marks.iter();
+    marks.any(|mark| mark.covers(&plan.history, reached, WallTime(time.as_millisecond())))
 }
 
 /// Whether the archive has a segment after the one in which recovery has ended.

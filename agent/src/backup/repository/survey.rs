@@ -6,15 +6,19 @@ use super::{Repository, blocking, failure, notes};
 use crate::clock;
 use anyhow::{Result, anyhow, ensure};
 use garden_backup::logbook::{Entry, Logbook};
+use garden_backup::mark::Mark;
 use garden_backup::shelf::Shelf;
 use garden_backup::{Catalog, Survey};
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use tokio_util::sync::CancellationToken;
 
 /// The file with the [`Logbook`]. It lies beside [`read::RECORD`]. It is a file of its own, because the repository has
 /// no compare-and-set, and each write of the record could undo a take-over.
 const LOGBOOK: &str = "garden-backups.json";
+
+/// The file with the [`Mark`] of the last archived segment.
+const MARK: &str = "garden-archived.json";
 
 impl Repository {
     /// The backups and their condition, for a recovery. A logbook that cannot be read must not prevent one.
@@ -74,15 +78,52 @@ impl Repository {
         data_dir: PathBuf,
         cancel: &CancellationToken,
     ) -> Result<()> {
-        let (home, text) = (self.home.clone(), serde_json::to_string(logbook)?);
-        blocking(move || notes::write(&home, LOGBOOK, Some(&text))).await?;
+        self.store_file(LOGBOOK, serde_json::to_string(logbook)?, &data_dir, cancel)
+            .await?;
+        ensure!(
+            self.logbook(cancel).await? == *logbook,
+            "the repository has not kept {LOGBOOK}"
+        );
+        Ok(())
+    }
+
+    /// Replaces the mark. The cluster must be the writer.
+    ///
+    /// # Errors
+    /// When the repository cannot be written.
+    pub async fn store_mark(
+        &self,
+        mark: &Mark,
+        data_dir: &Path,
+        cancel: &CancellationToken,
+    ) -> Result<()> {
+        self.store_file(MARK, serde_json::to_string(mark)?, data_dir, cancel)
+            .await
+    }
+
+    /// The mark. Without one, a recovery only proves less.
+    pub async fn mark(&self, cancel: &CancellationToken) -> Option<Mark> {
+        let call = self.request(&[]).await.ok()?;
+        let found = read::own_file(&call, &self.stanza, (MARK, ""), cancel).await;
+        Some(found.ok()??.0)
+    }
+
+    async fn store_file(
+        &self,
+        name: &'static str,
+        text: String,
+        data_dir: &Path,
+        cancel: &CancellationToken,
+    ) -> Result<()> {
+        let home = self.home.clone();
+        blocking(move || notes::write(&home, name, Some(&text))).await?;
         let mut call = self
             .request(&["archive-push", "--no-archive-async"])
             .await?;
         call.tool = call
             .tool
-            .arg(path_option("pg1-path", &data_dir))
-            .arg(self.home.join(LOGBOOK));
+            .arg(path_option("pg1-path", data_dir))
+            .arg(self.home.join(name));
         let pushed = call.text(cancel).await;
         pushed.map_err(|error| {
             anyhow!(
@@ -90,10 +131,6 @@ impl Repository {
                 self.location
             )
         })?;
-        ensure!(
-            self.logbook(cancel).await? == *logbook,
-            "the repository has not kept {LOGBOOK}"
-        );
         Ok(())
     }
 

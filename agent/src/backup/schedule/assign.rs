@@ -70,6 +70,16 @@ impl Service {
             && !self.store.in_procedure
     }
 
+    /// Whether a trial has no backup, and none is about to be made.
+    fn lacks_backup(&self) -> bool {
+        let is_due = self
+            .next_backup()
+            .is_some_and(|(at, _)| at <= clock::wall());
+        let is_coming = is_due || self.store.record.backup.is_some() || self.maker.is_running();
+        let is_known = self.coverage.is_some() && self.reader.is_settled();
+        is_known && !is_coming && self.newest_backup().is_none()
+    }
+
     pub(super) async fn direct_trial(&mut self) {
         let is_director = self.is_configured() && self.primary.server().is_some();
         let Some(view) = self.status.view.clone().filter(|_| is_director) else {
@@ -88,6 +98,14 @@ impl Service {
             self.store.update(place).await;
         }
         let order = self.store.record.trial.clone();
+        if let Some(order) = order
+            .as_ref()
+            .filter(|it| it.assigned.is_none() && self.lacks_backup())
+        {
+            let why = Decline::Unable("no sound backup reaches the end of the archive".into());
+            let last = (self.status.settings.me.clone(), why);
+            return self.give_up(order, Some(last)).await;
+        }
         let Some(order) = order.filter(|order| order.assigned.is_some() || self.can_try()) else {
             self.director = Director::default();
             return;

@@ -166,7 +166,11 @@ impl Service {
         let (id, kind) = match (order, due) {
             (Some(order), _) if has_base => (order.id, order.kind),
             (Some(order), _) => (order.id, Kind::Full),
-            (None, Some((_, kind))) if self.maker.pause.is_due() => (self.store.new_id(), kind),
+            (None, Some((_, kind)))
+                if self.maker.pause.is_due() && !self.ctx.archiving.is_stuck() =>
+            {
+                (self.store.new_id(), kind)
+            }
             (None, _) => return,
         };
         tracing::info!("starting a backup: {kind}");

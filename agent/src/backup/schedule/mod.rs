@@ -17,6 +17,7 @@ mod assign;
 mod handle;
 mod job;
 mod make;
+mod marker;
 mod primary;
 mod reading;
 mod requests;
@@ -66,6 +67,7 @@ struct Service {
     reader: reading::Reader,
     maker: make::Maker,
     keeper: upkeep::Keeper,
+    marker: marker::Marker,
     director: assign::Director,
     runner: trial::Runner,
     /// What the backups are good for; `None` unless this is the primary of a writing cluster, and has listed them.
@@ -92,6 +94,7 @@ pub(crate) fn spawn(
         reader: Default::default(),
         maker: Default::default(),
         keeper: Default::default(),
+        marker: Default::default(),
         director: Default::default(),
         runner: Default::default(),
         coverage: None,
@@ -173,7 +176,7 @@ impl Service {
         if is_new || (&old.repository, &old.stanza) != (&new.repository, &new.stanza) {
             self.reader.start_over();
             self.maker.cancel();
-            self.keeper = Default::default();
+            (self.keeper, self.marker) = Default::default();
         }
         if old != new {
             self.reader.look_again();
@@ -196,6 +199,7 @@ impl Service {
         self.read().await;
         let coverage = self.judge();
         self.set_coverage(coverage);
+        self.mark_archive();
         self.start_upkeep();
         self.start_backup();
         self.direct_trial().await;
@@ -274,7 +278,7 @@ impl Service {
             state.abandoned.clone_from(&coverage.abandoned);
             state.gap.clone_from(&coverage.gap);
             state.restorable =
-                coverage.restorable(server.and_then(|server| server.archived_at), clock::wall());
+                coverage.restorable(self.marker.stored.map(|mark| mark.at), clock::wall());
         }
         let oldest = coverage.and_then(Coverage::oldest);
         State {

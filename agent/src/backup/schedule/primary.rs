@@ -6,6 +6,7 @@ use crate::postgres::pgdata::unarchived::Unarchived;
 use crate::postgres::{PgContext, connect};
 use garden_backup::State;
 use garden_backup::coverage::Lineage;
+use garden_backup::mark::Mark;
 use garden_backup::ownership::Dropped;
 use garden_backup::waiting::Growth;
 use garden_client::disk;
@@ -48,8 +49,8 @@ pub(super) struct Server {
     pub since: WallTime,
     /// No WAL below this position waits for the archiver.
     pub archived: Lsn,
-    /// When the last archived segment was written.
-    pub archived_at: Option<WallTime>,
+    /// The last archived segment, and when it was written.
+    pub mark: Option<Mark>,
     seen_at: MonoTime,
     postmaster_start_time: String,
     last_archived: Option<WalFile>,
@@ -130,7 +131,7 @@ impl Server {
             is_altered_to_off: false,
             since: clock::wall(),
             archived: Lsn::NONE,
-            archived_at: None,
+            mark: None,
             seen_at: clock::now(),
             postmaster_start_time: sample.postmaster_start_time.clone(),
             last_archived: None,
@@ -167,7 +168,12 @@ impl Server {
         if let Some((file, at)) = files.last
             && self.last_archived.replace(file) != Some(file)
         {
-            self.archived_at = Some(at);
+            self.mark = file.segment.map(|number| Mark {
+                system: self.lineage.system,
+                timeline: file.timeline,
+                position: Lsn(number * size + 1),
+                at,
+            });
         }
         self.waiting_bytes = files.waiting.saturating_mul(size);
         self.free_bytes = files.free_bytes;

@@ -299,7 +299,9 @@ impl Service {
         let has_recovered = before.0 && !trouble.0;
         let has_failed = reader.unlisted.is_some() || matches!(reader.claimed, Some(Err(_)));
         // The gate of a former writer fails until a claim has confirmed the take-over.
-        if (has_recovered && has_failed) || (trouble.0 && !before.0) {
+        let may_be_replaced =
+            trouble.0 && !before.0 && !matches!(reader.access, Access::Reads { .. });
+        if (has_recovered && has_failed) || may_be_replaced {
             reader.look_again();
         } else if before.1 != trouble.1 || (is_behind && !has_failed && reader.is_settled()) {
             reader.list_again();

@@ -50,6 +50,7 @@ pub(crate) async fn run(job: &JobCx, source: &Upstream) -> Result<JobEnd, JobErr
     stop::halt(job, &stop).await?;
     target_dir::repair_mode(job).await?;
     if !tells_its_timeline(&controldata::read(job.ctx()).await?) {
+        super::archive::await_room(job).await?;
         crash_recovery(job).await?;
     }
     let same_number = renumber::needed(job, source).await?;

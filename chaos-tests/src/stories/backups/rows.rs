@@ -72,6 +72,14 @@ pub(super) fn compare(eras: &[Era], time: Instant, found: &[Row]) -> Result<()> 
     Ok(())
 }
 
+/// Fails unless `found` has all rows from before this time. It may have later ones.
+pub(super) fn compare_earlier(eras: &[Era], time: Instant, found: &[Row]) -> Result<()> {
+    let mut must = eras.iter().flat_map(|era| era.at(time).0);
+    let missing = must.find(|row| !found.contains(row));
+    ensure!(missing.is_none(), "wrong rows: {missing:?} is missing");
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

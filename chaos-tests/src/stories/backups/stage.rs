@@ -178,6 +178,12 @@ impl<'c> Stage<'c> {
         };
         let range = format!("{} to {}", WallTime(from).to_iso(), WallTime(to).to_iso());
         ensure!(from <= to, "false range {range}");
+        if from == to {
+            let found = self.recover(leader, "latest --accept-short")?;
+            let before = self.moment(WallTime(from - 1000));
+            rows::compare_earlier(&self.eras, before, &found)?;
+            return Ok(format!("restored the {} rows of one backup", found.len()));
+        }
         let aged = self.aged.map(|at| self.wall(at)).transpose()?;
         let from = aged.map_or(from, |at| from.max(at.0)).min(to);
         let (mut counts, mut faults) = (Vec::new(), Vec::new());
@@ -187,7 +193,7 @@ impl<'c> Stage<'c> {
             ("last", to),
         ];
         for (which, time) in times.map(|(which, time)| (which, WallTime(time))) {
-            let compared = self.recover(leader, time).and_then(|found| {
+            let compared = self.recover(leader, &time.to_iso()).and_then(|found| {
                 counts.push(found.len());
                 rows::compare(&self.eras, self.moment(time), &found)
             });
@@ -206,12 +212,12 @@ impl<'c> Stage<'c> {
         Ok(())
     }
 
-    fn recover(&self, member: &Member, time: WallTime) -> Result<Vec<Row>> {
+    fn recover(&self, member: &Member, to: &str) -> Result<Vec<Row>> {
         let query = format!(
             "SELECT 'rows=' || coalesce(string_agg(writer || ':' || seq, ' '), '') FROM {TABLE} \
              HAVING (SELECT count(DISTINCT n) FROM ballast) = {BALLAST}"
         );
-        let (agent, to) = (self.cluster.binaries().agent.display(), time.to_iso());
+        let agent = self.cluster.binaries().agent.display();
         let recover = format!(
             "rm -rf copy; TMPDIR=$PWD {agent} recover patroni.yml --into copy --to {to} --query \"{query}\""
         );

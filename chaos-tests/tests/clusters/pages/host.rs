@@ -3,6 +3,7 @@
 
 use super::blocks::{self, Block, On};
 use anyhow::{Context, Result, bail, ensure};
+use chaos_tests::backups::Share;
 use chaos_tests::binaries::server_account;
 use chaos_tests::mixed::end_agent;
 use chaos_tests::process::{self, Launch};
@@ -38,6 +39,8 @@ pub struct Host<'c> {
     /// The leader before the last change.
     old_leader: String,
     commands: u32,
+    /// What the pages call `/mnt/backups`.
+    _share: Share,
 }
 
 /// Wraps the script so that it reads `answers` from its standard input.
@@ -53,7 +56,7 @@ impl<'c> Host<'c> {
     pub fn new(cluster: &'c Cluster) -> Result<Self> {
         let dir = cluster.dir().join("pages");
         let (bin, requests) = (dir.join("bin"), dir.join("requests"));
-        for made in [&bin, &requests, &dir.join("repository")] {
+        for made in [&bin, &requests] {
             std::fs::create_dir_all(made)?;
             std::fs::set_permissions(made, PermissionsExt::from_mode(0o1777))?;
         }
@@ -65,6 +68,7 @@ impl<'c> Host<'c> {
             dir,
             old_leader: "node1".to_owned(),
             commands: 0,
+            _share: Share::new(cluster, "pages/repository", 2000)?,
         })
     }
 

@@ -42,6 +42,9 @@ pub(super) async fn interrupt(
 ) -> Result<()> {
     let leader = whole(cluster).await?;
     let since = leader.log_bytes();
+    // A restore creates its data in a step of another name.
+    let is_recovery = moment == "step Create" && args != UPGRADE;
+    let moment = if is_recovery { "step Recover" } else { moment };
     let (mut command, output) = spawn_ctl(cluster, args)?;
     let printed = || std::fs::read_to_string(&output).unwrap_or_default();
     wait::until(moment, BOOTSTRAP_LIMIT, || async {

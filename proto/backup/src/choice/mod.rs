@@ -14,6 +14,7 @@ mod tests;
 
 pub use base::{Base, Damage, damage_of, starts};
 
+use crate::mark::Mark;
 use jiff::Timestamp;
 use proto::ids::SystemId;
 use proto::wal::{Lsn, Timeline, TimelineHistory};
@@ -109,6 +110,8 @@ pub struct Plan {
     pub is_guess: bool,
     /// The archive's timelines above the present one.
     pub foreign: Vec<Timeline>,
+    /// The times up to which the archive is known to be complete.
+    pub marks: Vec<Mark>,
     /// The later backups that are not used because of their damage, newest first.
     pub skipped: Vec<Base>,
     /// The label of a misdated backup, at whose commits a recovery to a time may stop early.
@@ -208,6 +211,7 @@ pub fn choose_with(
         present: lineage.present.clone(),
         history,
         is_guess,
+        marks: Vec::new(),
         skipped: skipped.cloned().collect(),
         misdated: misdated.map(|misdated| misdated.label.clone()),
     })

@@ -246,7 +246,7 @@ pub fn obstacle(name: &MemberName, state: &State) -> Option<Finding> {
     };
     if let Access::Reads { owner } = &state.access {
         let fact = format!(
-            "{repository} belongs to another cluster, named {owner}, so this cluster only reads it: it discards its WAL, and has no backups"
+            "{repository} belongs to another cluster, named {owner}, so this cluster only reads it, and has no backups. Unless it was replaced as the writer, its WAL waits on its disk"
         );
         let action = "If this cluster replaces the other one, run `gardenctl backup take-over`. Otherwise set another garden.backup.repository";
         return Some(Finding::new(Topic::Reader, fact, action).urgent_if(state.check));

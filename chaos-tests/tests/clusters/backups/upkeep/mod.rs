@@ -115,9 +115,12 @@ impl Site {
 
     /// Restores both ends of the printed range, and compares the rows. Returns the range's beginning.
     async fn range_is_true(&self) -> Result<i64> {
-        let (state, leader) = (self.state().await?, self.leader()?);
-        // A restore to a time needs a later commit.
+        let leader = self.leader()?;
         self.order().await?;
+        self.state().await?;
+        let is_longer =
+            |it: &Value| it["restorable"]["to"].as_i64() > it["restorable"]["from"].as_i64();
+        let state = state_until(leader, "a period", is_longer).await?;
         let (agent, rows) = (
             self.cluster.binaries().agent.display(),
             "SELECT 'rows=' || coalesce(string_agg(n::text, ',' ORDER BY n), '') FROM orders",
