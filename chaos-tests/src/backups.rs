@@ -83,7 +83,11 @@ pub async fn backed_up(builder: Builder) -> Result<Cluster> {
 pub async fn backed_up_with(builder: Builder, more: &Value) -> Result<Cluster> {
     let builder = builder.configure(|settings| settings.synchronous_mode = json!("quorum"));
     let cluster = builder.prepare()?;
-    let mut backup = json!({"repository": new_directory(&cluster, "repository")?, "verify": "off", "same_disk": true});
+    let mut backup = json!({"repository": new_directory(&cluster, "repository")?, "verify": "off"});
+    // The released version refuses this key.
+    if cluster.member(0)?.software() == crate::Software::Own {
+        backup["same_disk"] = json!(true);
+    }
     crate::template::overlay(&mut backup, more);
     start_with(&cluster, &backup).await?;
     await_backups(&cluster, 1).await?;
