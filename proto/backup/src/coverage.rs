@@ -230,7 +230,7 @@ struct Breaks<'a> {
 }
 
 impl Breaks<'_> {
-    /// Whether a new tablespace, an abandoned branch or a wrong clock lies between a backup and a later one, or else
+    /// Whether a new tablespace, an abandoned branch or upgrade, or a wrong clock lies between a backup and a later one, or else
     /// the present. A copy cannot replay the first, and a recovery to a time stops early at the last.
     fn between(&self, first: &Backup, later: Option<&Backup>) -> bool {
         let none = BTreeSet::new();
@@ -249,6 +249,12 @@ impl Breaks<'_> {
                 .iter()
                 .any(|it| first.timeline < *it && *it <= timeline)
             || self.survey.misdated.iter().any(is_inside)
+            || self
+                .survey
+                .catalog
+                .backups
+                .iter()
+                .any(|it| it.system != first.system && is_inside(&it.label))
     }
 }
 

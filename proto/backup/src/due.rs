@@ -47,7 +47,7 @@ impl Schedules {
     }
 
     /// `last` is [`Coverage::last`].
-    fn next(
+    pub fn next(
         self,
         last: Option<(WallTime, WallTime)>,
         since: WallTime,
@@ -78,11 +78,6 @@ pub fn trial(
 ) -> Option<WallTime> {
     if schedule.is_off() {
         return None;
-    }
-    // No pause is counted from the time of a wrong clock.
-    let last = record.last_trial.as_ref().map(|trial| trial.at);
-    if last.is_some_and(|at| is_future(at, now)) {
-        return Some(now);
     }
     let backed_up = backed_up.map(|end| if is_future(end, now) { first } else { end });
     let after = |time: WallTime, pause: Duration| {

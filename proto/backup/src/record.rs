@@ -164,6 +164,17 @@ impl Record {
         }
     }
 
+    /// Dates the last trial `now` if a wrong clock has put it into the future, from where no pause could be counted.
+    pub fn redate(&mut self, now: WallTime) {
+        let tried = self.last_trial.as_mut().map(|trial| &mut trial.at);
+        let times = tried
+            .into_iter()
+            .chain(self.proof.as_mut().map(|proof| &mut proof.at));
+        times
+            .filter(|at| crate::clock::is_future(**at, now))
+            .for_each(|at| *at = now);
+    }
+
     /// Stores the outcome of the current trial.
     pub fn end_trial(&mut self, trial: Trial) {
         let assigned = self.trial.take().and_then(|order| order.assigned);

@@ -74,7 +74,7 @@ impl Upkeep<'_> {
     }
 
     /// A verification follows each trial, and stands in for one that cannot run.
-    pub fn verification(self) -> Option<Occasion> {
+    pub fn verification(self, now: WallTime) -> Option<Occasion> {
         let tried = self.record.last_trial.as_ref();
         let trial = tried.map(|it| it.id);
         let followed = self
@@ -83,7 +83,13 @@ impl Upkeep<'_> {
             .verification
             .as_ref()
             .and_then(|it| it.trial);
-        let follows_trial = trial.is_some() && trial != followed && self.survey.has_files();
+        // A trial without room is repeated after each backup.
+        let last = self.survey.logbook.verification.as_ref().map(|it| it.at);
+        let is_recent =
+            last.is_some_and(|at| at <= now && self.schedule.next_after(at) > Some(now));
+        let is_early = is_recent && tried.is_some_and(|it| it.no_room);
+        let follows_trial =
+            !is_early && trial.is_some() && trial != followed && self.survey.has_files();
         let proves = self.plan.awaits_proof.is_some() && self.prover() == Prover::Verification;
         let is_urgent = proves || tried.is_some_and(|it| it.error.is_some());
         let newest = self.coverage.sound.last().filter(|_| is_urgent);

@@ -89,7 +89,7 @@ async fn compared(copy: &Private, request: &Request, plan: &Plan) -> Result<End>
             ),
             None => format!("the archive has no commit after {}", since(last_commit)),
         };
-        shortfall = Some(text).filter(|_| !is_covered(copy, request, plan));
+        shortfall = (!is_covered(copy, request, plan)).then_some(text);
         if let Some(text) = shortfall.as_ref().filter(|_| !request.accept_short) {
             bail!(
                 "{text}: give an earlier time, or add --accept-short to keep the data up to there"

@@ -20,6 +20,9 @@ const LOGBOOK: &str = "garden-backups.json";
 /// The file with the [`Mark`] of the last archived segment.
 const MARK: &str = "garden-archived.json";
 
+/// One listing reads at most this many new manifests, so that it ends in time in a large adopted repository.
+const MANIFESTS: usize = 50;
+
 impl Repository {
     /// The backups and their condition, for a recovery. A logbook that cannot be read must not prevent one.
     ///
@@ -48,7 +51,7 @@ impl Repository {
     ) -> Result<(Survey, Logbook)> {
         let (mut survey, stored) = tokio::try_join!(self.files(cancel), self.logbook(cancel))?;
         survey.logbook = stored.clone();
-        for label in survey.unexamined() {
+        for label in survey.unexamined().into_iter().rev().take(MANIFESTS) {
             let found = match known.backups.get(&label) {
                 Some(entry) => Ok(entry.tablespaces.clone()),
                 None => self.confirmed_manifest(&label, cancel).await?,

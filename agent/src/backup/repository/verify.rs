@@ -114,6 +114,7 @@ impl Repository {
                 }
             }
         }
+        self.confirm_damage(survey, &mut report, cancel).await?;
         let named = report
             .suspects
             .iter()
@@ -121,6 +122,9 @@ impl Repository {
         wal.suspects = named.chain(survey.logbook.damaged_wal.clone()).collect();
         self.segments(&mut |segment| wal.offer(segment), cancel)
             .await?;
+        let mut damaged_wal = survey.logbook.damaged_wal.clone();
+        damaged_wal.retain(|key| !key.starts_with(&wal.own));
+        damaged_wal.extend(self.damaged(wal.chosen, data_dir, cancel).await?);
         let is_whole = scope == Scope::Whole;
         Ok(Outcome {
             verification: Verification {
@@ -135,7 +139,7 @@ impl Repository {
                 ..Verification::default()
             },
             backups: report.backups,
-            damaged_wal: self.damaged(wal.chosen, data_dir, cancel).await?,
+            damaged_wal,
             proves: false,
         })
     }
@@ -179,6 +183,27 @@ impl Repository {
         self.catalog(cancel).await.map(drop)
     }
 
+    /// Reads the backups again that are newly invalid, because an outage of the repository has the same effect.
+    async fn confirm_damage(
+        &self,
+        survey: &Survey,
+        report: &mut Report,
+        cancel: &CancellationToken,
+    ) -> Result<()> {
+        let mut again = Report::default();
+        for (label, is_intact) in &mut report.backups {
+            let entry = survey.logbook.backups.get(label);
+            if *is_intact || entry.is_none_or(|it| it.is_corrupt) {
+                continue;
+            }
+            if !again.backups.contains_key(label) {
+                self.read_backups(Some(label), &mut again, cancel).await?;
+            }
+            *is_intact = again.backups.get(label) == Some(&true);
+        }
+        Ok(())
+    }
+
     /// Fetches each segment as a recovery does. One is damaged if that fails twice while the repository responds.
     async fn damaged(
         &self,
@@ -212,7 +237,7 @@ async fn has_checksum(call: &Call, checksum: &str, cancel: &CancellationToken) -
 /// Runs the call as the arguments of this script, which lowers its priority.
 fn in_background(call: &mut Call, script: &str) {
     let program = std::mem::replace(&mut call.tool.program, "/bin/sh".into());
-    let before = ["-c".into(), script.into(), "sh".into(), program.into()];
+    let before = ["-c".into(), script.into(), "sh".into(), program];
     call.tool.args.splice(0..0, before);
     call.stall_limit = SILENCE;
 }

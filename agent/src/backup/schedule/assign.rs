@@ -86,6 +86,9 @@ impl Service {
             self.director = Director::default();
             return;
         };
+        self.store
+            .update(|record| record.redate(clock::wall()))
+            .await;
         let is_due = self.next_trial().is_some_and(|at| at <= clock::wall());
         if is_due && self.store.record.trial.is_none() && self.can_try() {
             let order = TrialOrder {

@@ -26,6 +26,8 @@ pub(super) struct Maker {
     pause: Timer,
     /// An outcome that etcd does not have yet.
     unsaved: Option<Attempt>,
+    /// When the last backup has succeeded.
+    made: Option<WallTime>,
 }
 
 struct Making {
@@ -90,6 +92,10 @@ impl Service {
             full: self.config.backup.full,
             incremental: self.config.backup.incremental,
         };
+        // While listings fail, the last one lacks that backup, which must not be made again and again.
+        if let Some(made) = self.maker.made.filter(|_| self.reader.has_failed()) {
+            return schedules.next(Some((made, made)), made, clock::wall());
+        }
         schedules.due(coverage, server.since, clock::wall())
     }
 
@@ -128,6 +134,7 @@ impl Service {
             Ok(label) => {
                 tracing::info!("backup {label} is complete");
                 self.reader.list_again();
+                self.maker.made = Some(clock::wall());
                 (Some(label), None)
             }
             Err(error) => {

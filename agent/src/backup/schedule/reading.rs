@@ -160,6 +160,11 @@ impl Reader {
         }
     }
 
+    /// Whether the last listing has failed.
+    pub fn has_failed(&self) -> bool {
+        self.unlisted.is_some()
+    }
+
     /// Whether no listing is running or about to begin.
     pub fn is_settled(&self) -> bool {
         self.listing.is_none() && !self.next_listing.is_due()
@@ -253,7 +258,9 @@ impl Reader {
 impl Service {
     pub(super) async fn read(&mut self) {
         self.reader.collect_claim();
+        let was_listing = self.reader.listing.is_some();
         self.reader.collect_listing();
+        let has_listed = was_listing && self.reader.listing.is_none();
         let has_repository = self.config.backup.repository.is_some();
         let leads = super::leads(&self.status);
         if has_repository {
@@ -262,7 +269,10 @@ impl Service {
                 self.claim(false);
             }
         }
-        if has_repository && leads {
+        if has_repository && leads && has_listed {
+            // Work starts only between two listings, which frequent requests must not prevent.
+            self.wake.notify_one();
+        } else if has_repository && leads {
             self.start_listing();
         } else {
             let [next, running, done] = &mut self.reader.waiters;

@@ -106,7 +106,7 @@ impl Service {
     }
 
     fn occasion(&self) -> Option<Occasion> {
-        self.upkeep()?.verification()
+        self.upkeep()?.verification(clock::wall())
     }
 
     pub(super) fn collect_upkeep(&mut self) {

@@ -137,6 +137,7 @@ impl World {
     /// Works until nothing is due, or the agent is killed. What has failed is not repeated on the same day.
     pub fn lead(&mut self) -> Result<(), Broken> {
         let (mut has_failed, mut has_backed_up) = (false, false);
+        self.record.redate(self.now());
         for _ in 0..30 {
             let (view, now) = (self.view(), self.now());
             let upkeep = Upkeep {
@@ -149,7 +150,7 @@ impl World {
             };
             let is_trial_due = upkeep.trial(&self.history, now).is_some_and(|at| at <= now);
             let proves = upkeep.prover() == Prover::Verification;
-            let verification = upkeep.verification();
+            let verification = upkeep.verification(now);
             let backup = SCHEDULES
                 .due(&view.coverage, now, now)
                 .filter(|(at, _)| *at <= now && !has_failed);
@@ -359,6 +360,7 @@ impl World {
             verification: Verification {
                 number: view.survey.logbook.verifications() + 1,
                 trial: occasion.trial,
+                at: self.now(),
                 ..Verification::default()
             },
             backups: listed
