@@ -33,7 +33,7 @@ pub(super) async fn measure(
 ) -> Result<()> {
     for megabytes in MEGABYTES.map(|size| size / shrink) {
         let builder = builder.clone().members(1).etcds(1);
-        let cluster = backed_up_with(builder, &json!({"keep": 1})).await?;
+        let cluster = backed_up_with(builder, &json!({"keep": 100})).await?;
         let member = cluster.member(0)?;
         let file = member
             .data_dir()
@@ -52,8 +52,18 @@ pub(super) async fn measure(
                 .round(round, scale, &format!("{megabytes} MB"), figures)
                 .await?;
         }
+        cluster.ctl_ok(&["backup", "verify"]).await?;
+        let verified = member.document("/backup").await?["last_verification"]["seconds"].as_f64();
+        let what = format!("verification of the repository of {megabytes} MB, s");
+        figures.note(&what, verified.context("a verification")?);
     }
     Ok(())
+}
+
+/// How long a recovery says that it has verified the pages, which the other side does not do.
+fn check_seconds(printed: &str) -> Option<f64> {
+    let rest = printed.split_once("checksums of all pages took ")?.1;
+    rest.split(' ').next()?.parse().ok()
 }
 
 fn compare(figures: &mut Figures, what: &str, [ours, alone]: [f64; 2]) {
@@ -123,6 +133,11 @@ impl Bench<'_> {
                 _ => self.recover_alone()?,
             };
             seconds[which] = began.elapsed().as_secs_f64();
+            if which == 0 {
+                let checked = check_seconds(&printed).context("the time of the check")?;
+                figures.note(&format!("check of the pages of {size}, s"), checked);
+                seconds[which] -= checked;
+            }
             ensure!(
                 printed.lines().any(|line| line == sum),
                 "no {sum} in {printed}"

@@ -133,6 +133,9 @@ fn a_copy_stays_out_of_the_live_tablespaces_and_of_other_data() {
     cluster_test("recover_tablespaces", async {
         let cluster = start(Setup::Agents, 1).await?;
         let leader = whole(&cluster).await?;
+        // Otherwise a backup would follow each tablespace at once.
+        let off = serde_json::json!({"garden": {"backup": {"full": "off", "incremental": "off"}}});
+        leader.reconfigure(&off).await?;
         let create = async |name: &str| {
             shell(leader, &format!("mkdir {name}"))?;
             let place = leader.dir.join(name);
