@@ -309,9 +309,7 @@ impl Coverage {
             gap: cut_off.zip(missing.last()).map(|(before, gap)| Gap {
                 at: before.stop,
                 cause: gap.cause.clone(),
-                has_backup_after: own
-                    .iter()
-                    .any(|it| it.flaw.is_none() && next_gap(it).is_none()),
+                has_backup_after: sound.iter().any(|it| next_gap(it).is_none()),
                 is_damage: gap.is_damage,
             }),
             usable: sound

@@ -47,15 +47,7 @@ async fn now(watch: Watch<'_>, kind: Option<Kind>) -> CtlResult<()> {
     let leader = watch.ready().await?;
     needs_repository(&leader.state)?;
     let id = request(watch, "backup", json!(BackupRequest { kind })).await?;
-    // The leader lists the repository after each backup.
-    let has_ended = |state: &State| {
-        let attempt = state
-            .last_backup_attempt
-            .clone()
-            .filter(|one| one.id >= id)?;
-        let is_listed = state.read_at >= Some(attempt.at) || state.error.is_some();
-        (is_listed || attempt.error.is_some()).then_some(attempt)
-    };
+    let has_ended = |state: &State| state.last_backup_attempt.clone().filter(|one| one.id >= id);
     let (leader, attempt) = watch.follow("backup", has_ended).await?;
     if let Some(error) = attempt.error {
         let advice = findings::after_failure(&leader.state);

@@ -89,7 +89,12 @@ pub(super) async fn configured(
         }
     };
     let bound = bound(&copy, request, plan).await?;
-    let command = escape(&(bound + &fetch_wal::patient(command, &request.work)));
+    // Known damage is a gap, and not worth waiting for. One attempt finds a file that has been repaired.
+    let damaged = match plan.damaged_wal.join("|").as_str() {
+        "" => String::new(),
+        names => format!("case %f in {names}) {command} && exit; exit 1; esac; "),
+    };
+    let command = escape(&(bound + &damaged + &fetch_wal::patient(command, &request.work)));
     let mut lines =
         format!("restore_command = '{command}'\nrecovery_target_timeline = '{timeline}'\n");
     if !request.config_file.exists() {

@@ -7,7 +7,7 @@ use crate::postgres::fetch_wal;
 use crate::postgres::pgdata::wal_end::segment;
 use crate::postgres::pgdata::{controldata, history};
 use anyhow::{Error, Result, bail, ensure};
-use garden_backup::choice::Plan;
+use garden_backup::choice::{Base, Plan};
 use jiff::{SignedDuration, Timestamp};
 use proto::ids::SystemId;
 use proto::time::WallTime;
@@ -92,7 +92,8 @@ async fn compared(copy: &Private, request: &Request, plan: &Plan) -> Result<End>
         shortfall = (!is_covered(copy, request, plan)).then_some(text);
         if let Some(text) = shortfall.as_ref().filter(|_| !request.accept_short) {
             bail!(
-                "{text}: give an earlier time, or add --accept-short to keep the data up to there"
+                "{text}: give an earlier time or `latest`, or add --accept-short to keep the data up to there{}",
+                beyond_gap(plan)
             );
         }
         reaches(copy, request, Target::Latest).await?;
@@ -121,7 +122,8 @@ async fn compared(copy: &Private, request: &Request, plan: &Plan) -> Result<End>
     {
         ensure!(
             request.accept_short,
-            "{text}. Add --accept-short to keep the data up to there"
+            "{text}. Add --accept-short to keep the data up to there{}",
+            beyond_gap(plan)
         );
         shortfall = Some(text);
     }
@@ -202,6 +204,17 @@ async fn ended(copy: &Private) -> Result<End> {
 fn stopped_at(copy: &Private) -> Option<Lsn> {
     let text = copy.logged("redo done at").pop()?;
     text.split(' ').next()?.parse().ok()
+}
+
+/// Names a damaged backup that needs less WAL than the sound one which has fallen short.
+fn beyond_gap(plan: &Plan) -> String {
+    let advice = |later: &Base| {
+        format!(
+            ". A later, damaged backup may reach further: --backup {} --accept-damage",
+            later.label
+        )
+    };
+    plan.skipped.first().map(advice).unwrap_or_default()
 }
 
 /// Whether a recovery that has stopped before its target has all commits up to that time nevertheless.

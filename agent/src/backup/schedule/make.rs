@@ -28,6 +28,8 @@ pub(super) struct Maker {
     unsaved: Option<Attempt>,
     /// When the last backup has succeeded.
     made: Option<WallTime>,
+    /// That success is reported only together with a listing that has the backup.
+    pub awaits_listing: bool,
 }
 
 struct Making {
@@ -55,7 +57,8 @@ impl Maker {
 
     pub fn last_attempt(&self, record: &Record) -> Option<Attempt> {
         let stored = record.last_backup_attempt.as_ref();
-        self.unsaved.as_ref().or(stored).cloned()
+        let unsaved = self.unsaved.as_ref().filter(|_| !self.awaits_listing);
+        unsaved.or(stored).cloned()
     }
 }
 
@@ -122,6 +125,7 @@ impl Service {
             .unsaved
             .take_if(|_| self.primary.server().is_none());
         if let Some(attempt) = self.maker.unsaved.clone()
+            && !self.maker.awaits_listing
             && self.status.view.is_some()
             && self.store.update(|r| r.end_backup(attempt.clone())).await
         {
@@ -134,7 +138,7 @@ impl Service {
             Ok(label) => {
                 tracing::info!("backup {label} is complete");
                 self.reader.list_again();
-                self.maker.made = Some(clock::wall());
+                (self.maker.made, self.maker.awaits_listing) = (Some(clock::wall()), true);
                 (Some(label), None)
             }
             Err(error) => {

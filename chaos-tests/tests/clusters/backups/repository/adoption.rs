@@ -83,7 +83,7 @@ fn old_backups_are_not_expired_unless_the_operator_sets_keep() {
         let state = state_until(leader, "a backup", has_ended).await?;
         ensure!(count(&state) == 3, "a backup was removed: {state}");
 
-        set(&cluster, json!({"keep": "14d"})).await?;
+        set(&cluster, json!({"keep": 2})).await?;
         cluster.ctl_ok(&["backup", "now"]).await?;
         let oldest = &state["backups"][0]["label"];
         state_until(leader, "an expiry", |now| {

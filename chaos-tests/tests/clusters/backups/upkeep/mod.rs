@@ -113,6 +113,26 @@ impl Site {
         backups::age(self.leader()?, &self.folder("backup.info"), days)
     }
 
+    /// Recovers a copy as of this time, and compares its rows.
+    async fn restores_to(&self, millis: i64) -> Result<()> {
+        let (leader, time) = (self.leader()?, WallTime(millis).to_iso());
+        let agent = self.cluster.binaries().agent.display();
+        let rows =
+            "SELECT 'rows=' || coalesce(string_agg(n::text, ',' ORDER BY n), '') FROM orders";
+        let recover =
+            format!("{agent} recover patroni.yml --to {time} --into $PWD/copy --query \"{rows}\"");
+        let printed = shell(
+            leader,
+            &format!("TMPDIR=$PWD {recover} && rm -rf copy copy.tablespaces"),
+        )?;
+        let expected = leader.sql(&format!("{rows} WHERE at <= '{time}'")).await?;
+        ensure!(
+            printed.lines().any(|line| line == expected),
+            "{expected}: {printed}"
+        );
+        Ok(())
+    }
+
     /// Restores both ends of the printed range, and compares the rows. Returns the range's beginning.
     async fn range_is_true(&self) -> Result<i64> {
         let leader = self.leader()?;
@@ -121,24 +141,9 @@ impl Site {
         let is_longer =
             |it: &Value| it["restorable"]["to"].as_i64() > it["restorable"]["from"].as_i64();
         let state = state_until(leader, "a period", is_longer).await?;
-        let (agent, rows) = (
-            self.cluster.binaries().agent.display(),
-            "SELECT 'rows=' || coalesce(string_agg(n::text, ',' ORDER BY n), '') FROM orders",
-        );
         for end in ["from", "to"] {
-            let time = WallTime(state["restorable"][end].as_i64().context("a range")?).to_iso();
-            let recover = format!(
-                "{agent} recover patroni.yml --to {time} --into $PWD/copy --query \"{rows}\""
-            );
-            let printed = shell(
-                leader,
-                &format!("TMPDIR=$PWD {recover} && rm -rf copy copy.tablespaces"),
-            )?;
-            let expected = leader.sql(&format!("{rows} WHERE at <= '{time}'")).await?;
-            ensure!(
-                printed.lines().any(|line| line == expected),
-                "{expected}: {printed}"
-            );
+            self.restores_to(state["restorable"][end].as_i64().context("a range")?)
+                .await?;
         }
         state["restorable"]["from"].as_i64().context("a range")
     }

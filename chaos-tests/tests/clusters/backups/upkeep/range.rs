@@ -61,6 +61,36 @@ fn the_weekly_check_finds_damaged_wal_before_the_newest_backup() {
 }
 
 #[test]
+fn a_time_just_before_damaged_wal_is_restorable() {
+    cluster_test("range_before_damage", async {
+        let site = Site::new(200, json!({})).await?;
+        let impatient = json!({"garden": {"backup": {"options": {"job-retry": 0}}}});
+        site.leader()?.reconfigure(&impatient).await?;
+        site.order().await?;
+        site.back_up("").await?;
+        site.back_up("--full").await?;
+        site.order().await?;
+        // From the segment right after the second backup to those of the third.
+        let state = site.state().await?;
+        let last = state["backups"][1]["last_segment"]
+            .as_str()
+            .unwrap_or_default();
+        for file in backups::files(&site.share.0.join("archive")) {
+            let name = file.file_name().unwrap_or_default().to_string_lossy();
+            let is_lost = name.get(24..25) == Some("-") && name.get(..24) > Some(last);
+            if is_lost && name.get(..24) <= state["backups"][2]["last_segment"].as_str() {
+                fs::File::options().write(true).open(&file)?.set_len(100)?;
+            }
+        }
+        // The trial then needs none of these files.
+        site.back_up("--full").await?;
+        site.fails("verify", "is damaged").await?;
+        let second = state["backups"][1]["stop"].as_i64().unwrap_or_default();
+        site.restores_to(second).await
+    });
+}
+
+#[test]
 fn a_large_repository_is_verified_in_shares() {
     cluster_test("verified_in_shares", async {
         let site = Site::new(200, json!({})).await?;
