@@ -298,7 +298,7 @@ impl Coverage {
                 .filter(is_whole)
                 .cloned(),
         );
-        let last = Self::last(contents, now, |it| {
+        let last = Self::newest_set(contents, now, |it| {
             lineage.has(it) && next_gap(it).is_none()
         });
         let cut_off = own.iter().rfind(|backup| next_gap(backup).is_some());
@@ -327,7 +327,7 @@ impl Coverage {
     }
 
     /// The newest full backup and the newest backup, unless the next one must be full.
-    fn last(
+    fn newest_set(
         contents: &Contents,
         now: WallTime,
         reaches_end: impl Fn(&Backup) -> bool,

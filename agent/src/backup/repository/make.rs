@@ -4,7 +4,7 @@
 //! pgBackRest writes between two checks, until the files of the failed backup are removed.
 
 use super::copy::{Progress, copy, path_option};
-use super::run::Call;
+use super::run::{Call, Failed};
 use super::{Repository, backlog, blocking};
 use crate::clock;
 use crate::postgres::pgdata::has_room;
@@ -18,10 +18,15 @@ use std::ffi::OsString;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
 const ROOM_EVERY: Duration = Duration::from_millis(100);
+
+/// pgBackRest's status for a lock that is taken. The workers of a killed agent hold it until they have ended.
+const LOCKED: i32 = 50;
+
+const LOCK_LIMIT: Duration = Duration::from_secs(60);
 
 /// The zone in which pgBackRest names the next backup.
 const ZONE_FILE: &str = "label_zone";
@@ -43,8 +48,18 @@ impl Repository {
             let zone = self.zone(before.shelf.label_offset(clock::wall())).await?;
             let mut call = self.backup_call(ctx, kind).await?;
             call.tool = call.tool.env("TZ", zone);
-            self.supervise(call, &ctx.data_dir(), progress, cancel)
-                .await?;
+            let (data_dir, began) = (ctx.data_dir(), Instant::now());
+            let is_locked = |error: &anyhow::Error| {
+                matches!(error.downcast_ref(), Some(Failed(Some(LOCKED), ..)))
+                    && began.elapsed() < LOCK_LIMIT
+            };
+            while let Err(error) = self
+                .supervise(call.clone(), &data_dir, progress, cancel)
+                .await
+            {
+                ensure!(is_locked(&error), error);
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
             self.confirm(&before.catalog, cancel).await
         };
         let error = match made.await {

@@ -35,7 +35,7 @@ pub(super) type Sink<'a> = &'a mut (dyn FnMut(&str) + Send);
 /// An error that pgBackRest has reported, with its exit status.
 #[derive(Debug, thiserror::Error)]
 #[error("{1}")]
-pub(super) struct Failed(pub Option<i32>, String);
+pub(super) struct Failed(pub Option<i32>, pub String);
 
 /// One call of pgBackRest.
 #[derive(Clone)]

@@ -136,6 +136,11 @@ impl Reader {
         Some((&mut self.contents.as_mut()?.1, &self.stored))
     }
 
+    /// The logbook as it is stored.
+    pub fn stored(&self) -> &Logbook {
+        &self.stored
+    }
+
     /// All that is known about the backups.
     pub fn logbook(&self) -> Logbook {
         self.contents()

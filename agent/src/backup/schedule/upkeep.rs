@@ -269,8 +269,18 @@ impl Service {
             .clone_from(&keeper.verification_error);
         let has_failed = keeper.verification_error.is_some()
             && self.occasion().as_ref() == Some(&keeper.occasion);
+        // A restore learns the result only from the logbook, which a running backup delays.
+        let stored = self.reader.stored().verifications();
+        let is_unsaved = keeper
+            .outcome
+            .as_ref()
+            .is_some_and(|it| it.verification.number > stored);
+        let is_saving = is_unsaved
+            && keeper.expiry_error.is_none()
+            && !self.maker.is_running()
+            && !self.reader.has_failed();
         state.verification_is_due =
-            keeper.verifying.is_some() || (self.occasion().is_some() && !has_failed);
+            is_saving || keeper.verifying.is_some() || (self.occasion().is_some() && !has_failed);
         state.retention = retention.as_ref().and_then(|it| it.applied);
         state.awaits_keep = retention.is_some() && state.retention.is_none();
         state.keep_is_ignored = backup
