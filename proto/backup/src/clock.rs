@@ -1,7 +1,7 @@
 //! What follows from the dates of backups, although a wrong clock may have written some of them.
 //!
 //! The worst case: a clock that steps forward twice within the retention, and stays wrong, looks like time that passes.
-//! A clock that is wrong only between two backups is not noticed.
+//! A clock that is wrong only between two backups is not noticed, nor is one whose date comes before further backups.
 
 use proto::time::WallTime;
 
@@ -15,7 +15,7 @@ pub fn is_future(time: WallTime, now: WallTime) -> bool {
 
 /// For each of these times, which are in the order of their events, whether it is wrong.
 ///
-/// Where the times step back, one side is wrong. It is the later side if that leaps forward again, as a clock does that
+/// Where the times step back, one side is wrong. It is the later side if that leaps forward by as much, as a clock does that
 /// was behind and is corrected. Otherwise the earlier side was ahead.
 pub fn misdated(times: &[WallTime], now: WallTime) -> Vec<bool> {
     let all = [times, &[now]].concat();
@@ -23,7 +23,7 @@ pub fn misdated(times: &[WallTime], now: WallTime) -> Vec<bool> {
     for step in (1..all.len()).filter(|at| is_future(all[at - 1], all[*at])) {
         let (high, low) = (all[step - 1], all[step]);
         let back = (step..all.len()).find(|at| !is_future(high, all[*at]));
-        let is_leap = |at: &usize| all[at - 1].millis_until(all[*at]) >= low.millis_until(high) / 2;
+        let is_leap = |at: &usize| all[at - 1].millis_until(all[*at]) >= low.millis_until(high);
         let ahead = all[..step]
             .iter()
             .rev()
@@ -63,7 +63,7 @@ mod tests {
             (&[1, 367, 368, 369, 5], 5, ".xxx."),
             (&[1, 2, -362, 4], 4, "..x."),
             (&[1, -363, -362], 4, ".xx"),
-            (&[1, 2, 22, 4, 12, 20, 28], 29, "..x...."),
+            (&[1, 2, 22, 4, 9, 23], 24, "..x..."),
         ];
         for (dates, now, expected) in cases {
             let wrong = misdated(&days(dates), WallTime(now * DAY));

@@ -35,7 +35,8 @@ impl World {
             self.calm_days = 0;
         }
         self.has_damaged_page &= self.rng.u8(..25) != 0;
-        self.is_full &= self.rng.u8(..6) != 0;
+        let last = self.stored.iter().map(|it| it.real).max().unwrap_or(0);
+        self.is_full &= self.rng.u8(..6) != 0 && self.real - last < 10 * DAY;
         self.has_room_for_trials |= self.rng.u8(..20) == 0;
         if self.clock.0 != 0 && (self.rng.u8(..3) == 0 || self.real - self.clock.1 > 8 * DAY) {
             if !self.is_clock_recorded {

@@ -23,6 +23,8 @@ fn the_last_sound_backup_outlasts_damaged_ones() {
         leader
             .sql("CREATE TABLE bad AS SELECT generate_series(1, 1000)")
             .await?;
+        // Otherwise PostgreSQL may write the page again from its cache.
+        leader.sql("VACUUM (FREEZE, ANALYZE) bad").await?;
         leader.sql("CHECKPOINT").await?;
         scratch(
             &leader
