@@ -59,6 +59,9 @@ pub struct Backup {
     pub version: u32,
     /// pgBackRest has found pages with wrong checksums.
     pub has_damaged_pages: bool,
+    /// The [`Database::directory`] with its WAL.
+    #[serde(default)]
+    pub directory: String,
     /// The labels of the earlier backups from which it takes files.
     #[serde(default)]
     pub needs: Vec<String>,
@@ -298,6 +301,10 @@ impl Stanza {
 }
 
 impl Db {
+    fn directory(&self) -> String {
+        format!("{}-{}", self.version, self.key.id)
+    }
+
     fn major(&self) -> u32 {
         let major = self.version.split('.').next().unwrap_or_default();
         major.parse().unwrap_or_default()
@@ -308,7 +315,7 @@ impl Db {
         Database {
             system: self.system,
             version: self.major(),
-            directory: format!("{}-{}", self.version, self.key.id),
+            directory: self.directory(),
             first_segment: range.and_then(|range| range.min.clone()),
             last_segment: range.and_then(|range| range.max.clone()),
         }
@@ -338,6 +345,7 @@ impl Listed {
             system: db.system,
             version: db.major(),
             has_damaged_pages: self.error == Some(true),
+            directory: db.directory(),
             needs: self.reference.clone().unwrap_or_default(),
             flaw: None,
             is_misdated: false,

@@ -239,6 +239,8 @@ impl Breaks<'_> {
             entry.map_or(&none, |it| &it.tablespaces)
         };
         let timeline = later.map_or(self.lineage.history.timeline, |it| it.timeline);
+        let present = self.survey.catalog.current().map(|db| &db.directory);
+        let directory = later.map(|it| &it.directory).or(present);
         let is_inside =
             |label: &String| *label > first.label && later.is_none_or(|it| *label < it.label);
         !later
@@ -249,12 +251,7 @@ impl Breaks<'_> {
                 .iter()
                 .any(|it| first.timeline < *it && *it <= timeline)
             || self.survey.misdated.iter().any(is_inside)
-            || self
-                .survey
-                .catalog
-                .backups
-                .iter()
-                .any(|it| it.system != first.system && is_inside(&it.label))
+            || directory != Some(&first.directory)
     }
 }
 
@@ -407,6 +404,7 @@ mod tests {
             system: SystemId(7),
             version: 15,
             has_damaged_pages: false,
+            directory: "15-1".into(),
             needs: Vec::new(),
             flaw: None,
             is_misdated: false,
@@ -503,7 +501,11 @@ mod tests {
             contents.survey.misdated.insert(label);
         }
         type Change = fn(&mut Contents);
-        let cases: [(Change, _); 11] = [
+        let cases: [(Change, _); 12] = [
+            (
+                |c| c.survey.catalog.databases[0].directory = "15-3".into(),
+                "4-12",
+            ),
             (|c| of(c, 0).flaw = Some(Flaw::Incomplete), "6-99"),
             (|c| of(c, 2).flaw = Some(Flaw::Corrupt), "4-99, due"),
             (|c| of(c, 0).has_damaged_pages = true, "6-99"),

@@ -70,7 +70,7 @@ pub struct State {
     pub awaits_keep: bool,
     /// Backups beyond the retention stay, because no later one is both sound and proved.
     pub expiry_is_held: bool,
-    /// Why the last expiry has failed, or the logbook was not written.
+    /// Why the last expiry has failed, or one of the agent's files was not written.
     pub expiry_error: Option<String>,
     /// The names in `garden.backup.options` that are ignored, each with advice.
     pub ignored_options: Vec<(String, String)>,

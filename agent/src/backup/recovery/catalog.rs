@@ -1,15 +1,17 @@
 //! Chooses a backup from the repository's catalog before anything changes, and restores its files.
 
-use super::{Attempts, Programs, Purpose, Request, fallback, files, fits, systems, tablespaces};
+use super::{
+    Attempts, Programs, Purpose, Request, damaged_wal, fallback, files, fits, systems, tablespaces,
+};
 use crate::backup::repository::{Destination, Progress, Repository, Unreadable};
 use crate::postgres::pgdata::controldata;
 use crate::postgres::pgdata::wal_end::segment;
 use anyhow::{Context, Result, bail, ensure};
+use garden_backup::Backup;
 use garden_backup::catalog::{ArchivedTimeline, Catalog};
 use garden_backup::choice::{Archive, Base, Branch, Damage, Plan, Refusal, choose_with};
 use garden_backup::clock::is_future;
 use garden_backup::mark::Mark;
-use garden_backup::{Backup, Survey};
 use jiff::Timestamp;
 use proto::ids::SystemId;
 use proto::time::WallTime;
@@ -20,7 +22,6 @@ struct Found {
     backups: Vec<Backup>,
     timelines: Vec<ArchivedTimeline>,
     led: Vec<(Timeline, Timestamp)>,
-    damaged_wal: Vec<String>,
 }
 
 /// What [`restore`] would do.
@@ -73,7 +74,6 @@ pub(super) async fn restore(
     files::adopt(&copy, request).await?;
     let archive = found.archive(controldata::read_all(&copy.ctx).await?.wal_segment);
     plan.archived = archive.end_of(&plan.history);
-    plan.damaged_wal.clone_from(&found.damaged_wal);
     if request.target.time().is_some() {
         let dated = found.backups.iter().filter(|backup| !backup.is_misdated);
         plan.marks.extend(dated.map(Mark::from));
@@ -83,7 +83,9 @@ pub(super) async fn restore(
             last.filter(|it| Some(it.system) == system && !is_future(it.at, crate::clock::wall())),
         );
     }
-    Ok((plan, repository.restore_command()))
+    damaged_wal::forget(&request.work)?;
+    let command = damaged_wal::skipping(&repository.restore_command(), &request.work);
+    Ok((plan, command))
 }
 
 /// The plan, unless its backup is known not to fit on the disk.
@@ -120,9 +122,7 @@ async fn fitting(
 async fn read(programs: &Programs, repository: &Repository, request: &Request) -> Result<Found> {
     programs.doing("reading the repository");
     let cancel = &programs.cancel;
-    let Survey {
-        catalog, logbook, ..
-    } = repository.survey(cancel).await?;
+    let catalog = repository.survey(cancel).await?.catalog;
     ensure!(
         !catalog.backups.is_empty(),
         "{} in {}, stanza {}",
@@ -150,17 +150,10 @@ async fn read(programs: &Programs, repository: &Repository, request: &Request) -
         .filter(|led| led.system == system);
     let mut led = Vec::from_iter(led.map(|led| (led.timeline, time(led.began))));
     led.sort_unstable();
-    let names = logbook
-        .damaged_wal
-        .iter()
-        .filter_map(|key| key.rsplit('/').next());
-    // The names become part of a shell command.
-    let is_name = |name: &&str| name.len() == 24 && name.bytes().all(|it| it.is_ascii_hexdigit());
     Ok(Found {
         backups,
         timelines,
         led,
-        damaged_wal: names.filter(is_name).map(str::to_owned).collect(),
     })
 }
 

@@ -89,15 +89,7 @@ pub(super) async fn configured(
         }
     };
     let bound = bound(&copy, request, plan).await?;
-    // Known damage is a gap, and not worth a long wait. A short one finds a repaired file despite a passing error.
-    let patient = fetch_wal::patient(command, &request.work);
-    let damaged = match plan.damaged_wal.join("|").as_str() {
-        "" => String::new(),
-        names => format!(
-            "case %f in {names}) (export GARDEN_FETCH_WAL_SECONDS=12; {patient}) && exit; exit 1; esac; "
-        ),
-    };
-    let command = escape(&(bound + &damaged + &patient));
+    let command = escape(&(bound + &fetch_wal::patient(command, &request.work)));
     let mut lines =
         format!("restore_command = '{command}'\nrecovery_target_timeline = '{timeline}'\n");
     if !request.config_file.exists() {

@@ -14,6 +14,7 @@
 
 mod catalog;
 mod check;
+mod damaged_wal;
 pub mod examine;
 mod fallback;
 mod files;

@@ -1,7 +1,8 @@
 //! Replays the archive, and compares where recovery has ended with where it should have ended.
 
 use super::{
-    History, Leash, Private, Purpose, Request, Source, Target, examine, files, method, tablespaces,
+    History, Leash, Private, Purpose, Request, Source, Target, damaged_wal, examine, files, method,
+    tablespaces,
 };
 use crate::postgres::fetch_wal;
 use crate::postgres::pgdata::wal_end::segment;
@@ -65,7 +66,18 @@ fn settings<'a>(purpose: Purpose) -> Vec<&'a str> {
 
 /// Recovers the copy, and leaves it running.
 pub(super) async fn run(copy: &Private, request: &Request, plan: &Plan) -> Result<End> {
-    guarded(&request.dir, compared(copy, request, plan)).await
+    let replay = async {
+        tokio::select! {
+            end = compared(copy, request, plan) => end,
+            never = damaged_wal::watch(copy, request) => match never {},
+        }
+    };
+    guarded(&request.dir, replay).await.map_err(|err| {
+        let damaged = damaged_wal::found(&copy.work).into_iter();
+        damaged.fold(err, |err, name| {
+            err.context(format!("the WAL file {name} is damaged"))
+        })
+    })
 }
 
 /// Runs `replay`, during which the server in `dir` ends with this process, and cannot add a tablespace.

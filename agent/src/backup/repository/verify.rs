@@ -3,7 +3,7 @@
 use super::Repository;
 use super::copy::path_option;
 use super::read::File;
-use super::run::Call;
+use super::run::{Call, Failed};
 use anyhow::{Result, ensure};
 use garden_backup::Survey;
 use garden_backup::logbook::{Outcome, Verification};
@@ -181,6 +181,40 @@ impl Repository {
         ensure!(is_read, "pgBackRest has reported nothing about the backups");
         // pgBackRest calls a file invalid if it cannot fetch it.
         self.catalog(cancel).await.map(drop)
+    }
+
+    /// Whether the storage delivers the bytes of a segment, and pgBackRest still cannot fetch it. The two requests take
+    /// turns, so that a passing error of the storage is no damage. `data_dir` is of the segment's database.
+    pub async fn is_damaged(
+        &self,
+        name: &str,
+        data_dir: &Path,
+        cancel: &CancellationToken,
+    ) -> bool {
+        let examine = async {
+            let (base, mut paths) = (self.request(&[]).await.ok()?, Vec::new());
+            let archive = format!("archive/{}", self.stanza);
+            for database in self.catalog(cancel).await.ok()?.databases {
+                let dir = format!("{archive}/{}/{}", database.directory, name.get(..16)?);
+                let files = base.with(&["repo-ls", &dir]).text(cancel).await.ok()??;
+                let own = files.lines().filter(|file| {
+                    file.strip_prefix(name)
+                        .is_some_and(|rest| rest.starts_with('-'))
+                });
+                paths.extend(own.map(|file| format!("{dir}/{file}")));
+            }
+            let mut fetch = base.with(&["archive-get", "--no-archive-async", name, "/dev/null"]);
+            fetch.tool = fetch.tool.arg(path_option("pg1-path", data_dir));
+            for _ in 0..3 {
+                for path in &paths {
+                    let raw = base.with(&["repo-get", "--raw", path]);
+                    raw.run(&mut |_| {}, cancel).await.ok()?;
+                }
+                fetch.text(cancel).await.err()?.downcast::<Failed>().ok()?;
+            }
+            Some(!paths.is_empty())
+        };
+        examine.await == Some(true)
     }
 
     /// Reads the backups again that are newly invalid, because an outage of the repository has the same effect.

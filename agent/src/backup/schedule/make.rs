@@ -28,6 +28,8 @@ pub(super) struct Maker {
     unsaved: Option<Attempt>,
     /// When the last backup has succeeded.
     made: Option<WallTime>,
+    /// When it was last true that no backup was due.
+    content_at: WallTime,
     /// That success is reported only together with a listing that has the backup.
     pub awaits_listing: bool,
 }
@@ -99,7 +101,11 @@ impl Service {
         if let Some(made) = self.maker.made.filter(|_| self.reader.has_failed()) {
             return schedules.next(Some((made, made)), made, clock::wall());
         }
-        schedules.due(coverage, server.since, clock::wall())
+        schedules.due(
+            coverage,
+            server.since.max(self.maker.content_at),
+            clock::wall(),
+        )
     }
 
     pub(super) fn running_backup(&self) -> Option<Running> {
@@ -171,6 +177,7 @@ impl Service {
         let order = order.filter(|order| Some(order.id) > answered);
         let due = self.next_backup().filter(|(at, _)| *at <= clock::wall());
         if due.is_none() {
+            self.maker.content_at = clock::wall();
             self.maker.retry_now();
         }
         let has_base = self.coverage.as_ref().is_some_and(|c| c.last.is_some());

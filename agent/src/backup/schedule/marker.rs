@@ -9,7 +9,7 @@ use super::{Service, reading};
 use garden_backup::mark::Mark;
 use std::time::Duration;
 
-/// The pause after a write, and the longest one after failures, which the listing reports.
+/// The pause after a write, and the longest one after failures.
 const PAUSES: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(60));
 
 const LIMIT: Duration = Duration::from_secs(120);
@@ -18,6 +18,8 @@ const LIMIT: Duration = Duration::from_secs(120);
 pub(super) struct Marker {
     /// The last mark that the repository has confirmed.
     pub stored: Option<Mark>,
+    /// Why the last write has failed.
+    pub error: Option<String>,
     writing: Option<Job<Mark>>,
     pause: Timer,
 }
@@ -27,6 +29,7 @@ impl Service {
         let marker = &mut self.marker;
         if let Some(result) = marker.writing.as_mut().and_then(Job::ended) {
             marker.writing = None;
+            marker.error = result.as_ref().err().map(super::described);
             match result {
                 Ok(mark) => {
                     marker.stored = Some(mark);

@@ -15,7 +15,7 @@ mod trial;
 
 pub(crate) use answer::Answer;
 pub(crate) use calls::serve;
-pub use patient::{failure, patient};
+pub use patient::{failing, failure, patient};
 pub(crate) use trial::{FILE, PATH, Source};
 
 use crate::postgres::shared::tool::Tool;

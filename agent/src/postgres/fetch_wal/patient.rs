@@ -29,6 +29,9 @@ const MESSAGE_LIMIT: usize = 600;
 /// The file in the work directory that has the last error.
 const FAILURE_FILE: &str = "fetch-wal.failure";
 
+/// What precedes the name of a file in that error.
+const CANNOT_FETCH: &str = "restore_command cannot fetch ";
+
 /// The file in the work directory that names the last file that was fetched, once the archive has supplied one twice. A
 /// command that moves its files never does.
 const WITNESS_FILE: &str = "fetch-wal.witness";
@@ -49,6 +52,17 @@ pub fn patient(command: &str, work: &Path) -> String {
 /// blocking I/O.
 pub fn failure(work: &Path) -> Option<String> {
     fs::read_to_string(work.join(FAILURE_FILE)).ok()
+}
+
+/// The name of the file that is requested again. Does blocking I/O.
+pub fn failing(work: &Path) -> Option<String> {
+    let text = failure(work)?;
+    Some(
+        text.strip_prefix(CANNOT_FETCH)?
+            .split_once(':')?
+            .0
+            .to_owned(),
+    )
 }
 
 fn limit() -> io::Result<Duration> {
@@ -93,7 +107,7 @@ async fn repeat(args: &Args, work: &Path, limit: Duration) -> io::Result<u8> {
         }
         said = ended.map(|(_, message)| message).or(said);
         let why = said.as_deref().unwrap_or("the archive does not respond");
-        let text = format!("restore_command cannot fetch {}: {why}", args.name);
+        let text = format!("{CANNOT_FETCH}{}: {why}", args.name);
         note(work, &text);
         eprintln!("fetch-wal: {text}");
         if answer == Answer::Unusable || Instant::now() + pause >= deadline {

@@ -206,14 +206,7 @@ impl<'c> Stage<'c> {
 
     /// Only damage excuses a failure.
     pub async fn verify(&self) -> Result<()> {
-        // A trial requests a damaged WAL file for five minutes.
-        let limit = LIMIT + Duration::from_secs(300);
-        let (mut command, output) =
-            crate::procedures::spawn_ctl(self.cluster, &["backup", "verify"])?;
-        let status = crate::wait::until("backup verify", limit, || {
-            std::future::ready(command.ended().ok_or_else(String::new))
-        });
-        let (status, printed) = (status.await?, fs::read_to_string(output)?);
+        let (status, printed) = self.cluster.ctl(&["backup", "verify"]).await?;
         let is_excused = self.is_harmed || self.has_damaged_page;
         ensure!(status.success() || is_excused, "verify fails: {printed}");
         Ok(())

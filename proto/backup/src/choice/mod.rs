@@ -112,8 +112,6 @@ pub struct Plan {
     pub foreign: Vec<Timeline>,
     /// The times up to which the archive is known to be complete.
     pub marks: Vec<Mark>,
-    /// The names of the segments that a verification has found damaged.
-    pub damaged_wal: Vec<String>,
     /// The later backups that are not used because of their damage, newest first.
     pub skipped: Vec<Base>,
     /// The label of a misdated backup, at whose commits a recovery to a time may stop early.
@@ -214,7 +212,6 @@ pub fn choose_with(
         history,
         is_guess,
         marks: Vec::new(),
-        damaged_wal: Vec::new(),
         skipped: skipped.cloned().collect(),
         misdated: misdated.map(|misdated| misdated.label.clone()),
     })

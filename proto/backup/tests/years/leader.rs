@@ -274,6 +274,7 @@ impl World {
             system: SYSTEM,
             version: 15,
             has_damaged_pages: self.has_damaged_page,
+            directory: "15-1".into(),
             needs: base.into_iter().collect(),
             flaw: None,
             is_misdated: false,

@@ -23,6 +23,7 @@ fn backup(hours: i64) -> Value {
         system: proto::ids::SystemId(7_268_616_322_854_375_442),
         version: 15,
         has_damaged_pages: false,
+        directory: "15-1".into(),
         needs: Vec::new(),
         flaw: None,
         is_misdated: false,

@@ -1,13 +1,13 @@
 //! Repositories that the operator's own pgBackRest commands have written.
 
 use super::{builder, keeps_wal, reads, set};
-use anyhow::{Context, Result, ensure};
-use chaos_tests::backups::{self, archive_all, await_backups, has_wal, state_until};
+use anyhow::ensure;
+use chaos_tests::backups::{self, age, archive_all, await_backups, has_wal, state_until};
 use chaos_tests::procedures::{restorable, shell, whole};
-use chaos_tests::{Cluster, Member, cluster_test};
+use chaos_tests::{Cluster, cluster_test};
 use serde_json::{Value, json};
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 fn repository(cluster: &Cluster) -> PathBuf {
     cluster.dir().join("backups/repo")
@@ -15,42 +15,6 @@ fn repository(cluster: &Cluster) -> PathBuf {
 
 fn settings(cluster: &Cluster) -> Value {
     json!({"repository": repository(cluster), "stanza": "garden", "verify": "off"})
-}
-
-/// Makes the backups in `backup.info` this many days older, and renews the file's checksum.
-fn age(member: &Member, info: &Path, days: &[i64]) -> Result<()> {
-    let (mut text, mut sections) = (String::new(), Vec::<(String, Vec<String>)>::new());
-    let mut days = days.iter();
-    for line in std::fs::read_to_string(info)?.lines() {
-        if let Some(name) = line.strip_prefix('[') {
-            sections.push((name.replace(']', ""), Vec::new()));
-            text += &format!("{line}\n");
-        }
-        let entry = line.split_once('=');
-        let Some((key, value)) = entry.filter(|(key, _)| *key != "backrest-checksum") else {
-            continue;
-        };
-        let mut value: Value = serde_json::from_str(value)?;
-        if let Some(stop) = value["backup-timestamp-stop"].as_i64() {
-            let stop = stop - days.next().context("an age")? * 86_400;
-            value["backup-timestamp-start"] = json!(stop - 1);
-            value["backup-timestamp-stop"] = json!(stop);
-        }
-        text += &format!("{key}={value}\n");
-        let section = sections.last_mut().context("a section")?;
-        section.1.push(format!("\"{key}\":{value}"));
-    }
-    let filled = sections.iter().filter(|(_, keys)| !keys.is_empty());
-    let filled =
-        Vec::from_iter(filled.map(|(name, keys)| format!("\"{name}\":{{{}}}", keys.join(","))));
-    let sum = shell(
-        member,
-        &format!("printf %s '{{{}}}' | sha1sum", filled.join(",")),
-    )?;
-    Ok(std::fs::write(
-        info,
-        format!("{text}backrest-checksum=\"{}\"\n", &sum[..40]),
-    )?)
 }
 
 #[test]

@@ -82,11 +82,13 @@ fn a_time_just_before_damaged_wal_is_restorable() {
                 fs::File::options().write(true).open(&file)?.set_len(100)?;
             }
         }
-        // The trial then needs none of these files.
-        site.back_up("--full").await?;
-        site.fails("verify", "is damaged").await?;
         let second = state["backups"][1]["stop"].as_i64().unwrap_or_default();
-        site.restores_to(second).await
+        site.restores_to(second).await?;
+        let newest = state["backups"][1]["label"].as_str().unwrap_or_default();
+        let copy = ["restore", "--copy", "--to", "latest", "--backup", newest];
+        let (status, said) = site.cluster.ctl(&copy).await?;
+        ensure!(!status.success() && said.contains("is damaged"), "{said}");
+        site.fails("verify", "is damaged").await
     });
 }
 
