@@ -65,7 +65,7 @@ declined() {
 drill_keeps_table() {
     local dump removal
     quietly "$stack/scripts/restore-drill" --keep
-    read -ra dump < <(sed -n 's/.*to dump a table: \(.*\)TABLE$/\1chapters/p' "$work/quiet.log")
+    read -ra dump < <(sed -n 's/.*to dump the rows of a table: \(.*\)TABLE$/\1chapters/p' "$work/quiet.log")
     read -ra removal < <(sed -n 's/.*remove it with //p' "$work/quiet.log")
     "${dump[@]}" >"$work/chapters.sql" || true
     quietly "${removal[@]}"

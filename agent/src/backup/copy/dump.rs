@@ -1,5 +1,6 @@
 //! Finds a table in a copy, and writes it as an SQL script.
 
+use super::privileges;
 use crate::backup::recovery::{PORT, Private};
 use anyhow::{Context, Result, bail, ensure};
 use garden_backup::copy::{Dump, Table};
@@ -126,7 +127,8 @@ pub(super) async fn write(server: &Private, wanted: &Table, work: &Path) -> Resu
         "-h",
     ];
     let mut tool = programs.tool("pg_dump", &options).arg(&server.work);
-    for table in family(&client, &found).await? {
+    let tables = family(&client, &found).await?;
+    for table in &tables {
         tool = tool.arg(format!("--table={}", table.quoted()));
     }
     let count = format!(
@@ -140,12 +142,14 @@ pub(super) async fn write(server: &Private, wanted: &Table, work: &Path) -> Resu
         _ => "--encoding=UTF8",
     };
     // Unlike an argument, the variable is never taken for a connection string.
-    let tool = tool
-        .arg(encoding)
-        .arg("-f")
-        .arg(&file)
-        .env("PGDATABASE", database);
-    if let Err(err) = programs.run(tool).await {
+    let tool = tool.arg(encoding).env("PGDATABASE", database);
+    let written = async {
+        programs
+            .run(tool.clone().arg("--no-acl").arg("-f").arg(&file))
+            .await?;
+        privileges::append(programs, &client, (tool, &tables), &file).await
+    };
+    if let Err(err) = written.await {
         crate::postgres::pgdata::remove_durably(&file)?;
         return Err(err);
     }

@@ -8,6 +8,7 @@
 
 mod dump;
 mod make;
+mod privileges;
 mod search;
 
 use crate::backup::recovery::{self, Leash, PORT, Place, Private, Programs};

@@ -1,6 +1,7 @@
 //! `gardenctl restore --copy`, and staging clusters.
 
 mod drops;
+mod privileges;
 mod quick;
 mod staging;
 mod upkeep;
