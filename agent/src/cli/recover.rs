@@ -279,7 +279,10 @@ async fn finish(args: &Args, copy: &Recovered) -> Result<()> {
         ));
     }
     match args.staging {
-        true => staging::detach(server, args.after.as_deref()).await?,
+        true => {
+            let notes = staging::detach(server, args.after.as_deref()).await?;
+            notes.iter().try_for_each(|note| say(note))?;
+        }
         false => server.stop().await?,
     }
     match args.bootstrap {

@@ -19,6 +19,7 @@ pub mod examine;
 mod fallback;
 mod files;
 mod history;
+mod masking;
 mod method;
 mod pages;
 mod place;

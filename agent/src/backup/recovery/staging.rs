@@ -4,7 +4,7 @@
 //! configuration it keeps only a list of harmless settings, so that an unknown command or address cannot survive. At
 //! worst, a function still reaches another server with an address and a password that are stored in a table.
 
-use super::Private;
+use super::{Private, masking};
 use crate::postgres::conf::escape;
 use crate::postgres::pgdata;
 use anyhow::{Context, Result};
@@ -31,9 +31,6 @@ const EACH_DATABASE: &str = "DO $$ DECLARE mapping record; BEGIN
             UPDATE cron.job SET active = false;
         END IF;
     END $$";
-
-/// The planner's statistics quote values, and `ANALYZE` keeps those of a table that has become empty.
-const STATISTICS: &str = "DELETE FROM pg_statistic; DELETE FROM pg_statistic_ext_data";
 
 const PREPARED: &str =
     "SELECT database::text, format('ROLLBACK PREPARED %L', gid) FROM pg_prepared_xacts";
@@ -82,8 +79,9 @@ pub async fn roll_back_prepared(server: &Private) -> Result<usize> {
     Ok(rows.len())
 }
 
-/// Changes the running copy, runs the script `after`, and stops the server.
-pub async fn detach(server: &Private, after: Option<&Path>) -> Result<()> {
+/// Changes the running copy, runs the script `after`, and stops the server. Returns sentences for the operator.
+pub async fn detach(server: &Private, after: Option<&Path>) -> Result<Vec<String>> {
+    let mut notes = Vec::new();
     let (programs, client) = (&server.programs, first_session(server).await?);
     programs.doing("removing passwords, subscriptions and scheduled jobs");
     roll_back_prepared(server).await?;
@@ -101,9 +99,13 @@ pub async fn detach(server: &Private, after: Option<&Path>) -> Result<()> {
         let psql = psql.arg("-c").arg("VACUUM pg_catalog.pg_am");
         let done = programs.run(psql).await;
         done.with_context(|| format!("{} has failed, or has not committed", script.display()))?;
-        in_each_database(server, STATISTICS).await?;
-        // Only as a statement of its own does it commit after each table, and so release its locks.
-        in_each_database(server, "ANALYZE").await?;
+        programs.doing("removing the originals of the masked values");
+        masking::await_script(&client).await?;
+        for name in super::examine::texts(&client, DATABASES).await? {
+            let cleaned = masking::remove_originals(&session(server, &name).await?).await;
+            let empty = cleaned.with_context(|| format!("in database {name}"))?;
+            notes.extend(empty.iter().map(|view| format!("Warning: the materialized view {view} in database {name} cannot be refreshed, and is empty.")));
+        }
     }
     let mut lines = String::from("timescaledb.max_background_workers = 0\n");
     for row in client.query(KEPT, &[]).await? {
@@ -115,7 +117,13 @@ pub async fn detach(server: &Private, after: Option<&Path>) -> Result<()> {
         lines.push_str(&format!("{name} = '{}'\n", escape(&value)));
     }
     server.stop().await?;
-    replace_configuration(&programs.ctx.data_dir(), &lines)
+    // The WAL has the original pages, with the passwords and the unmasked values. A clean stop needs none of it.
+    let dir = programs.ctx.data_dir();
+    programs
+        .run(programs.tool("pg_resetwal", &["-D"]).arg(&dir))
+        .await?;
+    replace_configuration(&dir, &lines)?;
+    Ok(notes)
 }
 
 fn without_schedulers(libraries: &str) -> String {

@@ -252,6 +252,42 @@ fn staging_stays_out_of_the_original_tablespaces_and_leaves_nothing_without_a_ma
 }
 
 #[test]
+fn no_original_of_a_masked_value_stays_in_a_view_or_a_file() {
+    cluster_test("copy_staging_masks", async {
+        let cluster = backed_up(builder(1)?).await?;
+        let (leader, dir) = (whole(&cluster).await?, new_directory(&cluster, "staging")?);
+        let past = "CREATE TABLE people AS SELECT 'Secret' || 'Name' || n AS name FROM generate_series(1, 50) n; CREATE INDEX ON people (name);
+            CREATE TABLE cards AS SELECT 1 AS id, name FROM people; CREATE TABLE notes AS TABLE people; ANALYZE;
+            CREATE FUNCTION names() RETURNS SETOF text LANGUAGE plpgsql AS 'BEGIN RETURN QUERY TABLE inner_view; END';
+            CREATE MATERIALIZED VIEW outer_view AS SELECT names() WITH NO DATA; CREATE MATERIALIZED VIEW inner_view AS TABLE people;
+            REFRESH MATERIALIZED VIEW outer_view;
+            CREATE MATERIALIZED VIEW fragile AS SELECT name, 1 / (length(name) - 6) AS n FROM people";
+        run_in(&cluster, leader, "postgres", past)?;
+        archive_all(leader).await?;
+        let mask =
+            "UPDATE people SET name = 'masked'; ALTER TABLE cards DROP name; DELETE FROM notes";
+        std::fs::write(dir.join("mask.sql"), mask)?;
+        let staging = Staging::beside(&cluster, &dir);
+        let command = staging.command("staging.yml", "--data-dir data --after mask.sql")?;
+        shell(leader, &format!("({command} >log 2>&1 &)"))?;
+        let password = staging.password().await?;
+        let views = "SELECT names FROM outer_view UNION TABLE inner_view";
+        ensure!(staging.sql(("postgres", &password), views)? == "masked");
+        let log = std::fs::read_to_string(dir.join("log"))?;
+        ensure!(
+            log.contains("view public.fragile in database postgres cannot"),
+            "{log}"
+        );
+        let found = shell(
+            leader,
+            &format!("grep -rls SecretName {}/data; true", dir.display()),
+        )?;
+        ensure!(found.is_empty(), "{found}");
+        Ok(())
+    });
+}
+
+#[test]
 fn staging_has_more_tables_than_one_transaction_can_lock() {
     cluster_test("copy_staging_tables", async {
         let cluster = backed_up(builder(1)?).await?;
