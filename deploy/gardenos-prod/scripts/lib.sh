@@ -219,7 +219,7 @@ print(json.dumps({"bootstrap": {"dcs": {key: value for key, value in json.load(s
 # apply_config LEADER_CONTAINER: stores the remembered configuration exactly, without the defaults of a new cluster.
 apply_config() {
     [ -e "$stack/runtime/kept-config.json" ] || return 0
-    docker exec -i "$1" gardenctl edit-config gardenos --force --quiet --replace - <"$stack/runtime/kept-config.json" >/dev/null ||
+    docker exec -i "$1" gardenctl edit-config gardenos --force --allow-invalid --quiet --replace - <"$stack/runtime/kept-config.json" >/dev/null ||
         die "the cluster does not accept its configuration, which is in $stack/runtime/kept-config.json"
     rm -f "$stack"/runtime/postgres-[123]/55-kept-config.yml "$stack/runtime/kept-config.json"
 }

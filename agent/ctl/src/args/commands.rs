@@ -301,9 +301,12 @@ pub struct EditConfig {
     /// Replace the whole configuration with a YAML file; - is standard input
     #[arg(long, value_name = "FILE", allow_hyphen_values = true)]
     pub replace: Option<String>,
-    /// Do not ask for confirmation, and store invalid values, too
+    /// Do not ask for confirmation
     #[arg(long)]
     pub force: bool,
+    /// Store a value that this version finds invalid, as for a newer agent
+    #[arg(long)]
+    pub allow_invalid: bool,
 }
 
 #[derive(Clone, Debug, Args)]

@@ -56,7 +56,7 @@ pub async fn edit(session: &Session, args: EditConfig) -> CtlResult<()> {
     if !args.quiet {
         show_diff(before_text, after_text);
     }
-    judge(&before, &after, args.force)?;
+    judge(&before, &after, args.allow_invalid)?;
     let from_stdin = [&args.apply, &args.replace]
         .into_iter()
         .any(|f| f.as_deref() == Some("-"));
@@ -96,13 +96,13 @@ pub fn within_limits(excess: Option<Excess>) -> CtlResult<()> {
     }
 }
 
-/// Refuses new invalid values unless `insists` (`--force`) is set, and warns of other new mistakes. Existing mistakes
+/// Refuses new invalid values unless `insists` (`--allow-invalid`) is set, and warns of other new mistakes. Existing mistakes
 /// do not block a change.
 fn judge(before: &Map<String, Value>, after: &Map<String, Value>, insists: bool) -> CtlResult<()> {
     if let Some(why) = rules::refusal(before, after) {
         return says(
             why,
-            "nothing was changed. Mistakes in access rules and backup settings are refused, also with --force",
+            "nothing was changed. Mistakes in access rules and backup settings are always refused",
         );
     }
     let known = dynamic::problems(before);
@@ -128,7 +128,7 @@ fn judge(before: &Map<String, Value>, after: &Map<String, Value>, insists: bool)
     if !problems.is_empty() && !insists {
         return says(
             problems.join("; "),
-            "nothing was changed. Correct it, or repeat the command with --force; the members would then keep the previous value",
+            "nothing was changed. Correct it. If a newer agent knows this value, add --allow-invalid; the other members then keep the previous one",
         );
     }
     for slip in slips(after).iter().filter(|slip| news(slip)) {

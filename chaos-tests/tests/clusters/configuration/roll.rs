@@ -224,7 +224,13 @@ fn a_typing_error_is_not_rolled_out_as_the_default() {
         let cluster = builder.start().await?;
         cluster.settle(BOOTSTRAP_LIMIT).await?;
         let before = postmasters(&cluster);
-        let edit = ["edit-config", "-p", "max_connections=6O", "--force"];
+        let edit = [
+            "edit-config",
+            "-p",
+            "max_connections=6O",
+            "--force",
+            "--allow-invalid",
+        ];
         let (_, text) = cluster.ctl(&edit).await?;
         ensure!(text.contains("must be a whole number"), "{text}");
         let text = cluster.ctl_ok(&ROLL).await?;

@@ -349,14 +349,24 @@ async fn edit_config_refuses_invalid_values_and_warns_of_misspelt_keys() {
     let config = stage.value("config").await.unwrap_or_default();
     assert!(!config.contains("maybe"), "{config}");
 
-    let outcome = stage.gardenctl(&[&maybe[..], &["--force"]].concat(), "");
+    for setting in [
+        "synchronous_mode_strict=ture",
+        "ttl=3O",
+        "garden.patience=soon",
+    ] {
+        let outcome = stage.gardenctl(&["edit-config", "--force", "-s", setting], "");
+        assert_eq!(outcome.code, Some(1), "{outcome:?}");
+    }
+    assert_eq!(stage.value("config").await.unwrap_or_default(), config);
+
+    let outcome = stage.gardenctl(&[&maybe[..], &["--force", "--allow-invalid"]].concat(), "");
     let note = "Note: synchronous_mode: expected true, false or quorum";
     assert!(outcome.stderr.starts_with(note), "{outcome:?}");
     assert_eq!(outcome.code, Some(0));
     let listed = stage.gardenctl(&["list"], "");
     assert!(listed.stderr.contains(note), "{listed:?}");
 
-    // An invalid value that was stored with --force does not block later changes.
+    // An invalid value that was stored does not block later changes.
     let misspelt = ["edit-config", "-s", "maximum_lag_on_failver=5"];
     let outcome = stage.gardenctl(&misspelt, "y\n");
     let note = "Note: unknown key maximum_lag_on_failver is ignored; did you mean maximum_lag_on_failover?\n";
