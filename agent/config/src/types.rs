@@ -292,6 +292,69 @@ pub struct Credentials {
     pub options: BTreeMap<String, String>,
 }
 
+/// The options of libpq that take one of a few words. A mistyped one must not mean the weaker default.
+const CHOICES: [(&str, &[&str]); 4] = [
+    (
+        "sslmode",
+        &[
+            "disable",
+            "allow",
+            "prefer",
+            "require",
+            "verify-ca",
+            "verify-full",
+        ],
+    ),
+    ("channel_binding", &["disable", "prefer", "require"]),
+    ("gssencmode", &["disable", "prefer", "require"]),
+    ("sslnegotiation", &["postgres", "direct"]),
+];
+
+impl Credentials {
+    /// A message for an option whose value libpq would refuse.
+    pub fn mistake(&self) -> Option<String> {
+        CHOICES.iter().find_map(|(key, words)| {
+            let value = self
+                .options
+                .get(*key)
+                .filter(|it| !it.is_empty() && !words.contains(&it.as_str()))?;
+            Some(format!(
+                "{key}: {value:?} is not one of {}",
+                words.join(", ")
+            ))
+        })
+    }
+
+    /// These credentials without such options, for the member's own server. An agent that cannot log in there would
+    /// take a running member down.
+    pub fn for_own_server(&self) -> Self {
+        let mut own = self.clone();
+        for (key, words) in CHOICES {
+            own.options
+                .retain(|name, value| name != key || words.contains(&value.as_str()));
+        }
+        own
+    }
+}
+
+impl PostgresConfig {
+    /// A message for each account with a [`Credentials::mistake`].
+    pub fn mistaken_logins(&self) -> Vec<String> {
+        let accounts = [
+            ("superuser", Some(&self.superuser)),
+            ("replication", Some(&self.replication)),
+            ("rewind", self.rewind.as_ref()),
+        ];
+        let described = |(role, account): (&str, Option<&Credentials>)| {
+            Some(format!(
+                "postgresql.authentication.{role}.{}",
+                account?.mistake()?
+            ))
+        };
+        accounts.into_iter().filter_map(described).collect()
+    }
+}
+
 /// Prints only the names of the options, because `sslpassword` is a secret.
 impl std::fmt::Debug for Credentials {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

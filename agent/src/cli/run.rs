@@ -158,7 +158,11 @@ fn agent(path: Option<&Path>) -> ExitCode {
         Ok(telemetry) => Arc::new(telemetry),
         Err(err) => return failure(&err),
     };
-    let problems = check::problems(&config);
+    let mut problems = check::problems(&config);
+    // An existing member must survive the upgrade that finds such a mistake.
+    if !config.postgresql.data_dir.join("PG_VERSION").exists() {
+        problems.extend(config.postgresql.mistaken_logins());
+    }
     for problem in &problems {
         tracing::error!(critical = true, "{problem}");
     }

@@ -33,6 +33,9 @@ pub(super) fn meaning(
     let cluster = ClusterConfig::parse(dynamic);
     notes.extend(cluster.notes.iter().cloned());
     let postgresql = &config.postgresql;
+    let mistakes = postgresql.mistaken_logins().into_iter();
+    notes
+        .extend(mistakes.map(|it| format!("{it}, so this account cannot log in to other members")));
     let scheme = if config.restapi.tls.is_some() {
         "https"
     } else {

@@ -84,6 +84,9 @@ pub struct Session<'a> {
 
 /// Connects to one host, with the fallback of `sslmode=prefer`.
 pub async fn connect(address: &Address, session: &Session<'_>) -> Result<Client, ConnectError> {
+    if let (Address::Tcp(..), Some(mistake)) = (address, session.credentials.mistake()) {
+        return Err(ConnectError::Other(mistake));
+    }
     let mode = match address {
         Address::Socket(..) => TlsMode::Disable,
         Address::Tcp(..) => TlsMode::of(session.credentials),
@@ -455,6 +458,33 @@ mod tests {
             result,
             Err(ConnectError::Denied(Cause::WrongPassword, _))
         ));
+    }
+
+    #[tokio::test]
+    async fn a_mistyped_option_sends_nothing() {
+        let server = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+        server.set_nonblocking(true).expect("nonblocking");
+        let port = server.local_addr().expect("an address").port();
+        for (key, value) in [
+            ("sslmode", "verify_full"),
+            ("sslmode", "Require"),
+            ("channel_binding", "required"),
+        ] {
+            let credentials = Credentials {
+                options: [(key.into(), value.into())].into(),
+                ..Credentials::default()
+            };
+            let session = Session {
+                database: "a",
+                application_name: "test",
+                credentials: &credentials,
+                kind: SessionKind::Plain,
+                kept_password: None,
+            };
+            let result = connect(&Address::Tcp("127.0.0.1".into(), port), &session).await;
+            assert!(matches!(result, Err(ConnectError::Other(why)) if why.contains(value)));
+            assert!(server.accept().is_err(), "{value}");
+        }
     }
 
     #[tokio::test]

@@ -93,7 +93,11 @@ pub fn findings(local: &LocalConfig, options: ValidateOptions) -> Findings {
         {
             checker.object(problem);
         }
-        for refused in backup.refused_options() {
+        for refused in backup
+            .refused_options()
+            .into_iter()
+            .chain(config.postgresql.mistaken_logins())
+        {
             checker.object(refused);
         }
     }

@@ -76,7 +76,8 @@ impl Target {
         config.ssl_mode(match self.mode.as_str() {
             "disable" | "allow" => SslMode::Disable,
             "prefer" => SslMode::Prefer,
-            _ => SslMode::Require,
+            "require" | "verify-ca" | "verify-full" => SslMode::Require,
+            other => return Err(format!("invalid sslmode value: {other:?}")),
         });
         let tls = client_config(&self.tls()).map_err(|err| chain(&err))?;
         let tls = MakeRustlsConnect::new(Arc::unwrap_or_clone(tls));

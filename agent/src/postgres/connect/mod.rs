@@ -152,7 +152,7 @@ async fn log_in_locally(
     let session = Session {
         database: database.unwrap_or(&pg.database),
         application_name,
-        credentials: &pg.superuser,
+        credentials: &pg.superuser.for_own_server(),
         kind,
         kept_password: None,
     };

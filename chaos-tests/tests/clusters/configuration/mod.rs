@@ -1,5 +1,6 @@
 //! Files of the configuration that are changed while the agents run, and the ways in which agents are started.
 
+mod logins;
 mod roll;
 
 use anyhow::{Context, ensure};
