@@ -42,7 +42,7 @@ changed_table=(
     # The driver of PostgreSQL. All of real_postgres would take too long.
     'agent/src/postgres/jobs/bootstrap/* | package:garden-agent drivers:real_postgres::jobs drivers:real_postgres::scripts clusters:bootstrap long:drivers long:clusters'
     'agent/src/postgres/jobs/lost/* agent/src/postgres/jobs/rewind* | package:garden-agent drivers:real_postgres::jobs drivers:real_postgres::lost drivers:real_postgres::same_number long:drivers long:guarantees'
-    'agent/src/postgres/jobs/clone.rs agent/src/postgres/jobs/replace.rs agent/src/postgres/jobs/wipe/* | package:garden-agent drivers:real_postgres::jobs drivers:real_postgres::own_files drivers:real_postgres::progress drivers:real_postgres::reinit long:drivers long:clusters'
+    'agent/src/postgres/jobs/clone.rs agent/src/postgres/jobs/replace.rs agent/src/postgres/jobs/source_check.rs agent/src/postgres/jobs/trial_backup.rs agent/src/postgres/jobs/wipe/* | package:garden-agent drivers:real_postgres::source_check drivers:real_postgres::jobs drivers:real_postgres::own_files drivers:real_postgres::progress drivers:real_postgres::reinit long:drivers long:clusters'
     'agent/src/postgres/jobs/start* agent/src/postgres/jobs/would_start/* | package:garden-agent drivers:real_postgres::jobs drivers:real_postgres::starts drivers:real_postgres::causes long:drivers long:clusters'
     'agent/src/postgres/jobs/stop.rs | package:garden-agent drivers:real_postgres::jobs drivers:real_postgres::stops drivers:real_postgres::requests long:drivers long:procedures'
     'agent/src/postgres/jobs/* | package:garden-agent drivers:real_postgres::jobs drivers:real_postgres::promotion drivers:real_postgres::timelines clusters:switchover long:drivers long:clusters'

@@ -9,7 +9,7 @@ use proto::core::Decision;
 use proto::core::decision::{Action, LeaseGoal, OperatorRequest, RequestOutcome};
 use proto::core::judge::transactions;
 use proto::core::reason::Reason;
-use proto::core::seen::{Failure, Job, Process, RESPONSE_LIMIT, RunningJob, Task, TaskResult};
+use proto::core::seen::{Job, JobEnd, Process, RESPONSE_LIMIT, RunningJob, Task, TaskResult};
 use proto::dcs::Txn;
 use proto::dcs::txn::TxnOutcome;
 use proto::ids::{Epoch, JobId, MemberName};
@@ -24,6 +24,9 @@ const COMMIT_LIMIT: Duration = Duration::from_secs(2);
 
 /// The timeout for reading etcd again after a transaction that failed or has an unknown outcome.
 const READ_LIMIT: Duration = Duration::from_secs(2);
+
+/// The response to a reinitialization that has ended during its checks.
+const CANCELLED: &str = "reinitialize was cancelled by a change of leader, a shutdown or another request; nothing was removed";
 
 impl Member {
     pub(super) fn act(&mut self, decision: Decision) {
@@ -136,7 +139,7 @@ impl Member {
             id,
             job: job.clone(),
             started: clock::now(),
-            phase: "begun".into(),
+            phase: job.first_phase(),
             cancelled: false,
             ended: None,
         });
@@ -350,14 +353,17 @@ impl Member {
     /// Responds to the client that requested a reinitialization. The job first checks that it can
     /// clone and remove the old data. If that check fails, PostgreSQL keeps running, and the client
     /// gets the reason as an error.
-    pub(super) fn answer_for_copy(&mut self, id: JobId, failed: Option<&Failure>) {
+    pub(super) fn answer_for_copy(&mut self, id: JobId, end: Option<&JobEnd>) {
         let running = self.observation.job.as_ref().filter(|job| job.id == id);
         if let Some(Job::Reinitialize { request, .. }) = running.map(|running| &running.job)
             && let Some(request) = *request
         {
-            let refused = |failure| (503, format!("reinitialize failed: {failure}"));
-            let started = || (200, "reinitialize started".into());
-            self.reply(request, failed.map_or_else(started, refused));
+            let answer = match end {
+                Some(JobEnd::Failed(failure)) => (503, format!("reinitialize failed: {failure}")),
+                Some(JobEnd::Cancelled) => (503, CANCELLED.into()),
+                _ => (200, "reinitialize started".into()),
+            };
+            self.reply(request, answer);
         }
     }
 

@@ -8,7 +8,7 @@ use crate::lease::{EtcdEvent, LeaseEvent};
 use crate::postgres::PgEvent;
 use proto::core::judge::fencing;
 use proto::core::judge::{names, transactions};
-use proto::core::seen::{Armed, Job, JobEnd, Outcome, Sql, Task, TaskResult};
+use proto::core::seen::{Armed, Job, Outcome, Sql, Task, TaskResult};
 use proto::dcs::{ClusterView, Snapshot};
 use proto::fence::Moment;
 use proto::ids::Epoch;
@@ -190,11 +190,7 @@ impl Member {
                 }
             }
             PgEvent::JobEnded(finished) => {
-                let failed = match &finished.end {
-                    JobEnd::Failed(failure) => Some(failure),
-                    _ => None,
-                };
-                self.answer_for_copy(finished.id, failed);
+                self.answer_for_copy(finished.id, Some(&finished.end));
                 if self
                     .observation
                     .job

@@ -5,6 +5,7 @@
 use super::{Member, moment};
 use crate::rest::{ReplyTo, RestRequest};
 use garden_report::rest::RestartBody;
+use garden_report::rest::requests::ReinitBody;
 use proto::core::decision::{OperatorRequest, RequestOutcome};
 use proto::core::seen::{
     FailsafeCaller, Job, Process, RequestedReinit, RequestedRestart, ScheduledRestart, Sql,
@@ -21,13 +22,7 @@ impl Member {
             RestRequest::Sample => self.postgres.probe_now(),
             RestRequest::Restart { body, reply } => self.restart(body, reply),
             RestRequest::CancelScheduledRestart { reply } => respond(reply, self.cancel_restart()),
-            RestRequest::Reinitialize {
-                force,
-                from_leader,
-                reply,
-            } => {
-                self.reinitialize(force, from_leader, reply);
-            }
+            RestRequest::Reinitialize { body, reply } => self.reinitialize(&body, reply),
             RestRequest::Failsafe { caller, reply } => self.failsafe(caller, reply),
         }
     }
@@ -143,9 +138,9 @@ impl Member {
         }
     }
 
-    fn reinitialize(&mut self, force: bool, from_leader: bool, reply: ReplyTo) {
+    fn reinitialize(&mut self, body: &ReinitBody, reply: ReplyTo) {
         if let Some(job) = &mut self.observation.job {
-            if !force {
+            if !body.force {
                 let text = format!("{} already in progress", job.job.label());
                 return respond(reply, (503, text));
             }
@@ -155,8 +150,11 @@ impl Member {
         self.next_request += 1;
         self.observation.requests.reinitialize = Some(RequestedReinit {
             id: self.next_request,
-            from_leader,
+            from_leader: body.from_leader,
         });
+        if body.skip_source_check {
+            self.postgres.skip_source_check(self.next_request);
+        }
         // The client gets its answer when the clone begins, or when it is clear that it cannot begin.
         self.replies.insert(self.next_request, reply);
     }

@@ -333,7 +333,12 @@ async fn carry_out_job(cx: &JobCx, job: &Job) -> Result<JobEnd, JobError> {
                 (None, []) => wipe::By::Agent,
                 (None, standbys) => wipe::By::AutoReinit(standbys),
             };
-            clone::again(cx, source, follow, *basebackup_only, by).await
+            let unchecked = request.is_some() && *request == *cx.shared.unchecked_reinit.borrow();
+            let options = clone::Options {
+                basebackup_only: *basebackup_only,
+                checks_source: !unchecked,
+            };
+            clone::again(cx, source, follow, options, by).await
         }
         Job::StartPrimary { timeout } => start::primary(cx, *timeout).await,
         Job::StartStandby { follow, timeout } => start::standby(cx, follow, *timeout).await,

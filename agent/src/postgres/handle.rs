@@ -97,6 +97,8 @@ impl Postgres {
             course: watch::Sender::default(),
             senders: watch::Sender::default(),
             hosts: watch::Sender::default(),
+            unchecked_reinit: watch::Sender::default(),
+            last_trial: watch::Sender::default(),
             events,
             files: Mutex::new(()),
         });
@@ -129,6 +131,11 @@ impl Postgres {
     /// process still has a deadline for killing PostgreSQL.
     pub fn run(&self, id: JobId, job: Job, bounded: bool) {
         self.order(Order::Run { id, job, bounded });
+    }
+
+    /// Lets the reinitialization for this request of an operator remove the data without checking its source.
+    pub fn skip_source_check(&self, request: u64) {
+        self.shared.unchecked_reinit.send_replace(Some(request));
     }
 
     /// Cancels the job with this id, if it is still running. A job that cannot be interrupted finishes and reports its

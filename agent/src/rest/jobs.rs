@@ -109,13 +109,8 @@ pub(super) async fn reinitialize(
     if let Some(reply) = body.obstacle(&published) {
         return reply.into();
     }
-    let ReinitBody { force, from_leader } = body;
-    let request = |reply| RestRequest::Reinitialize {
-        force,
-        from_leader,
-        reply,
-    };
-    // The HA loop responds after the job's checks, which can be slow. A timeout would not stop the job.
+    let request = |reply| RestRequest::Reinitialize { body, reply };
+    // The HA loop responds after the job's checks, which read the whole source. A timeout would not stop the job.
     answer_or(ask_loop(&shared, request, Duration::MAX).await, 503, BUSY)
 }
 

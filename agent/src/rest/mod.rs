@@ -110,11 +110,9 @@ pub enum RestRequest {
     },
     /// Delete the data directory and clone it again.
     Reinitialize {
-        /// Cancel the running job.
-        force: bool,
-        /// Clone from the leader.
-        from_leader: bool,
-        /// Receives 200 as soon as the reinitialization has begun.
+        /// The parameters of the request.
+        body: garden_report::rest::requests::ReinitBody,
+        /// Receives 200 as soon as the checks have passed.
         reply: ReplyTo,
     },
     /// A primary that cannot reach etcd asks whether it may continue.

@@ -112,7 +112,7 @@ fn body(known: &Operation) -> Value {
         }),
         "backup" => json!({"kind": {"enum": ["full", "incremental", null]}}),
         "backup/verify" => json!({"member": text}),
-        "reinitialize" => json!({"force": flag, "from-leader": flag}),
+        "reinitialize" => json!({"force": flag, "from-leader": flag, "skip_source_check": flag}),
         "failsafe" => json!({
             "name": text, "conn_url": text, "api_url": text,
             "slots": {"type": "object", "additionalProperties": {"type": "integer"}},

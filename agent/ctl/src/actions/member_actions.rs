@@ -252,7 +252,7 @@ pub async fn reinit(session: &Session, args: Reinit) -> CtlResult<()> {
     confirmed(&chosen, force, Purpose::Reinitialize)?;
     let mut started = Vec::new();
     for member in chosen {
-        if reinit_one(session, member, force, args.from_leader).await? {
+        if reinit_one(session, member, &args).await? {
             started.push(member);
         }
     }
@@ -271,15 +271,22 @@ pub async fn reinit(session: &Session, args: Reinit) -> CtlResult<()> {
 async fn reinit_one(
     session: &Session,
     (name, record): Chosen<'_>,
-    force: bool,
-    from_leader: bool,
+    args: &Reinit,
 ) -> CtlResult<bool> {
+    let force = args.force.force;
     let mut cancel = force;
     loop {
-        let body = to_text(&json!({"force": cancel, "from_leader": from_leader}));
-        let answer = session
-            .demand(name, record, Method::POST, "reinitialize", Some(body))
-            .await?;
+        let mut body = Map::from_iter([
+            (String::from("force"), cancel.into()),
+            (String::from("from_leader"), args.from_leader.into()),
+        ]);
+        if args.skip_source_check {
+            body.insert("skip_source_check".into(), true.into());
+        }
+        let body = Some(to_text(&body));
+        let request = session.demand(name, record, Method::POST, "reinitialize", body);
+        let progress = Progress::start(String::from("checking"));
+        let answer = progress.during(session, &[(name, record)], request).await?;
         let (code, text) = (answer.status.as_u16(), answer.text());
         if code < 400 {
             say!("Success: reinitialize for member {name}");

@@ -179,6 +179,9 @@ pub struct Reinit {
     /// Clone from the leader instead of a standby
     #[arg(long)]
     pub from_leader: bool,
+    /// Remove the data without checking that the source can be cloned and has no damaged page
+    #[arg(long)]
+    pub skip_source_check: bool,
     /// Wait until the reinitialization is complete
     #[arg(long)]
     pub wait: bool,

@@ -13,6 +13,7 @@ mod commits;
 mod copies;
 mod evidence;
 mod exposure;
+mod free_slot;
 mod logins;
 mod machines;
 mod members;

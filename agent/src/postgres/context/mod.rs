@@ -407,7 +407,7 @@ pub(crate) fn parse_version(text: &str) -> Option<u32> {
 }
 
 /// The first file of this name in the directories of `path`.
-fn in_path(program: &str, path: Option<OsString>) -> PathBuf {
+pub(crate) fn in_path(program: &str, path: Option<OsString>) -> PathBuf {
     let path = path.unwrap_or_default();
     let mut candidates = std::env::split_paths(&path).map(|dir| dir.join(program));
     candidates

@@ -11,10 +11,10 @@ use super::lost;
 use super::mark;
 use super::only_here;
 use super::replace;
+use super::source_check;
 use super::start;
 use super::stop::{self, Stop};
 use super::target_dir;
-use super::trial_backup;
 use super::wipe::{self, By, Change, Permit};
 use crate::postgres::connect::lineage;
 use crate::postgres::connect::{self, ConninfoKind, Role};
@@ -47,6 +47,15 @@ const RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// The program of the default method.
 const BASEBACKUP: &str = "pg_basebackup";
 
+/// What a request has chosen for a clone.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Options {
+    /// Use only `pg_basebackup`, no other replica method.
+    pub basebackup_only: bool,
+    /// Only an operator can switch the check of the source off.
+    pub checks_source: bool,
+}
+
 /// Clones a standby and starts it ([`proto::core::seen::Job::Clone`]).
 pub(crate) async fn run(
     job: &JobCx,
@@ -68,7 +77,11 @@ pub(crate) async fn run(
     // Before local data is deleted, another server must be shown to have it: the source, or without one the upstream.
     let witness = source.unwrap_or(follow);
     if found.may_be_last_copy() {
-        check_first(job, source, witness, basebackup_only, By::Agent).await?;
+        let options = Options {
+            basebackup_only,
+            checks_source: true,
+        };
+        check_first(job, source, witness, options, By::Agent).await?;
     }
     fill(job, source, follow, witness, basebackup_only, By::Agent).await
 }
@@ -78,13 +91,13 @@ pub(crate) async fn again(
     job: &JobCx,
     source: &Upstream,
     follow: &Upstream,
-    basebackup_only: bool,
+    options: Options,
     by: By<'_>,
 ) -> Result<JobEnd, JobError> {
-    // Before PostgreSQL is stopped, check that the source answers and that the data may be removed.
+    // Until the job reports a phase, the HA rules treat this member as untouched, and the operator waits for a response.
     check_source(job, source).await?;
     let leader = leader_of_both(job, source, follow).await;
-    check_first(job, Some(source), leader, basebackup_only, by).await?;
+    check_first(job, Some(source), leader, options, by).await?;
     let found = lost::keep(job, leader, by, &Stop::immediate()).await?;
     if let By::AutoReinit(_) = by {
         only_here::check(job, &found).await?;
@@ -92,30 +105,56 @@ pub(crate) async fn again(
     // S7: saving the WAL can take long, and the source or the leader may have failed meanwhile.
     check_source(job, source).await?;
     drop(wipe::permitted(job, leader, Change::Replace(by)).await?);
+    job.check()?;
     stop::halt(job, &Stop::immediate()).await?;
+    // The HA rules may have cancelled the job for an election before they saw the stop.
+    job.check()?;
     // Nothing is deleted here: each replica creation method empties the directory or reuses its files.
-    fill(job, Some(source), follow, leader, basebackup_only, by).await
+    fill(
+        job,
+        Some(source),
+        follow,
+        leader,
+        options.basebackup_only,
+        by,
+    )
+    .await
 }
 
-/// Fails if the data may not be replaced, or if the first method is known to fail after the data is gone.
+/// Fails if the data may not be replaced, or if the clone is not known to be possible. Every removal of data that may
+/// be the last copy passes here.
 async fn check_first(
     job: &JobCx,
     source: Option<&Upstream>,
     witness: &Upstream,
-    basebackup_only: bool,
+    options: Options,
     by: By<'_>,
 ) -> Result<(), JobError> {
     let permit = wipe::permitted(job, witness, Change::Replace(by)).await?;
-    let (plan, config) = (permit.into_plan(), job.ctx().config());
     let source = source.filter(|source| source.streams());
-    let methods = methods(job, &config.postgresql, source, basebackup_only);
-    let copied = source.filter(|_| methods.first() == Some(&ReplicaMethod::Basebackup));
+    let config = job.ctx().config();
+    let methods = methods(job, &config.postgresql, source, options.basebackup_only);
     replace::check(job).await?;
-    let (Some(source), Some(plan)) = (copied, plan) else {
+    let Some(plan) = permit.into_plan() else {
         return Ok(());
     };
+    if let Some(source) = source.filter(|_| methods.first() == Some(&ReplicaMethod::Basebackup)) {
+        check_places(job, source, plan).await?;
+    }
+    if !options.checks_source {
+        tracing::warn!("the source is not checked before the data is removed, as requested");
+        return Ok(());
+    }
+    if !pgdata::inspect(job.ctx()).await.may_be_last_copy() {
+        return Ok(());
+    }
+    source_check::run(job, source.unwrap_or(witness), &methods, by).await
+}
+
+/// Fails if `pg_basebackup` would not find its directories empty after the removal.
+async fn check_places(job: &JobCx, source: &Upstream, plan: wipe::Plan) -> Result<(), JobError> {
+    let config = job.ctx().config();
     target_dir::see_to(job, |dir| target_dir::fillable(dir, true, BASEBACKUP)).await?;
-    trial_backup::check(job, source).await?;
     let tablespaces = replace::tablespaces(job, source).await?;
     target_dir::see_to(job, move |dir| {
         let found = plan.in_the_way(configured_wal(&config.postgresql), &tablespaces);
@@ -328,8 +367,7 @@ async fn by_method(
 ) -> Result<(), JobError> {
     match method {
         ReplicaMethod::Basebackup => {
-            let tablespaces = replace::tablespaces(job, source.unwrap_or(&Upstream::None)).await?;
-            basebackup(job, config, conninfo, tablespaces).await
+            basebackup(job, config, source.unwrap_or(&Upstream::None), conninfo).await
         }
         ReplicaMethod::Custom(custom) => {
             by_command(job, config, custom, leader, conninfo, permit).await
@@ -340,9 +378,10 @@ async fn by_method(
 async fn basebackup(
     job: &JobCx,
     config: &PostgresConfig,
+    source: &Upstream,
     conninfo: &str,
-    tablespaces: Vec<PathBuf>,
 ) -> Result<(), JobError> {
+    let tablespaces = replace::tablespaces(job, source).await?;
     let mut tries = 0;
     loop {
         tries += 1;
@@ -354,6 +393,11 @@ async fn basebackup(
         let wal = configured_wal(config).map(Path::to_owned);
         let begin = move || places::begin(&dir, wal.as_deref(), &tablespaces);
         let mut args = basebackup_args(config, conninfo);
+        args.extend(
+            source_check::slot_option(job, source)
+                .await
+                .map(OsString::from),
+        );
         if let Some(wal) = job.blocking(begin).await? {
             args.extend(["--waldir".into(), wal.into()]);
         }

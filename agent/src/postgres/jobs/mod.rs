@@ -1,7 +1,7 @@
 //! The jobs that change the local PostgreSQL or its data directory. One job runs at a time, and can be cancelled.
 //!
 //! * Creating and removing data: `bootstrap`, `clone`, `rewind`, [`wipe`]. `lost` first saves diverged WAL, and
-//!   `replace` the member's own files.
+//!   `replace` the member's own files. `source_check` precedes every removal for a clone.
 //! * Changing the server's state: `start`, `stop`, `promote`, `follow`, [`copy_slots`].
 //! * Steps that also run outside a job: `reload`, `cut_off`, `gaps`.
 //!
@@ -30,6 +30,7 @@ pub(crate) mod rewind;
 mod rewind_login;
 pub(crate) mod senders;
 mod single_user;
+mod source_check;
 pub(crate) mod start;
 pub(crate) mod start_errors;
 pub(crate) mod stop;

@@ -54,8 +54,8 @@ pub(super) async fn check(job: &JobCx) -> Result<(), JobError> {
     obstacle.map_or(Ok(()), |why| Err(JobError::other(why).of_place()))
 }
 
-/// The error with which `source` fails to read one of its files. `pg_rewind` and `pg_basebackup` notice that only after
-/// the local data was changed. Like `pg_rewind`, but unlike `pg_basebackup`, this follows every symbolic link.
+/// The error with which `source` fails to read one of its files. `pg_rewind` notices that only after the local data was
+/// changed. Like `pg_rewind`, this follows every symbolic link.
 pub(super) async fn unreadable(job: &JobCx, source: &Upstream) -> Result<Option<String>, JobError> {
     let open_all = |sql: RemoteSql| async move {
         let names: Vec<String> = own_files::of_server().map(literal).collect();

@@ -51,6 +51,17 @@ pub(crate) enum ProcessSet {
     Alive(i32),
 }
 
+/// The result of a trial backup, which spares its source another one for a while.
+#[derive(Clone, Debug)]
+pub(crate) struct Trial {
+    /// The server that was read.
+    pub source: Upstream,
+    /// When the agent may read it again by itself.
+    pub rests_until: tokio::time::Instant,
+    /// The error, if the source could not be read whole.
+    pub result: Result<(), String>,
+}
+
 /// Everything that jobs and short tasks share.
 pub(crate) struct Shared {
     /// Configuration and programs.
@@ -93,6 +104,10 @@ pub(crate) struct Shared {
     pub senders: watch::Sender<Vec<(proto::core::seen::WalSender, bool)>>,
     /// The host names in the member keys.
     pub hosts: watch::Sender<BTreeSet<String>>,
+    /// The last request for a reinitialization that is not to check its source.
+    pub unchecked_reinit: watch::Sender<Option<u64>>,
+    /// The result of the last trial backup.
+    pub last_trial: watch::Sender<Option<Trial>>,
     /// Reports to the HA loop.
     pub events: mpsc::Sender<PgEvent>,
     /// Serializes writes to the configuration files and the state file, which a job and a short task may attempt at the

@@ -18,6 +18,7 @@ mod rows;
 mod same_number;
 mod scripts;
 mod sessions;
+mod source_check;
 mod starts;
 mod stops;
 mod timelines;

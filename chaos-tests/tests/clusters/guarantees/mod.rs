@@ -20,6 +20,7 @@ mod older_disks;
 mod pause;
 mod reads;
 mod refusals;
+mod removal;
 mod requests;
 mod senders;
 mod shutdowns;

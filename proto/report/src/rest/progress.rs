@@ -9,6 +9,8 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
+    /// The source is read before a clone removes the data. Nothing is copied.
+    Check,
     /// The data directory is filled by `pg_basebackup` or a custom replica method.
     Clone,
     /// `pg_rewind` runs.
@@ -46,6 +48,7 @@ impl Progress {
 impl fmt::Display for Progress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kind = match self.kind {
+            Kind::Check => "check of the source",
             Kind::Clone => "clone",
             Kind::Rewind => "rewind",
         };
@@ -57,6 +60,7 @@ impl fmt::Display for Progress {
         match (&self.failure, self.done_bytes, self.seconds_left) {
             (Some(why), 0, _) => write!(f, "{kind} failed: {why}"),
             (Some(why), ..) => write!(f, "{kind} failed after {amount}: {why}"),
+            (None, 0, _) if self.kind == Kind::Check => write!(f, "{kind}: nothing read yet"),
             (None, 0, _) => write!(f, "{kind}: nothing copied yet"),
             (None, _, Some(left)) => write!(f, "{kind}: {amount}, about {} left", time(left)),
             (None, _, None) => write!(f, "{kind}: {amount}"),

@@ -218,6 +218,8 @@ pub struct ReinitBody {
     pub force: bool,
     /// Clone from the leader.
     pub from_leader: bool,
+    /// Remove the data without checking that the source can be cloned.
+    pub skip_source_check: bool,
 }
 
 impl ReinitBody {
@@ -228,6 +230,7 @@ impl ReinitBody {
         Self {
             force: flag("force"),
             from_leader: flag("from_leader") || flag("from-leader"),
+            skip_source_check: flag("skip_source_check"),
         }
     }
 
@@ -428,7 +431,8 @@ mod tests {
             force,
             ReinitBody {
                 force: true,
-                from_leader: true
+                from_leader: true,
+                skip_source_check: false
             }
         );
         let obstacle = |p: &Published| force.obstacle(p).map(|reply| reply.text);

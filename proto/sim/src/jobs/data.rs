@@ -174,6 +174,38 @@ impl World {
         };
     }
 
+    /// Reads the source of a reinitialization, which takes time in a large database. A source that is lost meanwhile
+    /// hangs. Returns the stage with which the job continues.
+    pub(super) fn check_source_first(
+        &mut self,
+        n: usize,
+        run: &JobRun,
+        stage: Stage,
+    ) -> Option<Stage> {
+        let until = match (&run.job, stage) {
+            (Job::Reinitialize { .. }, Stage::Begin) if self.conditions.checkpoint > 0 => {
+                self.now + self.conditions.checkpoint
+            }
+            (Job::Reinitialize { .. }, Stage::Checkpoint(until)) => until,
+            _ => return Some(stage),
+        };
+        let goes_on = self.now < until;
+        if run.cancelled {
+            self.end_job(n, JobEnd::Cancelled);
+            return None;
+        }
+        if let Some(job) = self.agent(n).o.job.as_mut() {
+            job.phase = match goes_on {
+                true => run.job.first_phase(),
+                false => "begun".into(),
+            };
+        }
+        if goes_on {
+            self.next(n, POLL, Stage::Checkpoint(until));
+        }
+        (!goes_on).then_some(Stage::Begin)
+    }
+
     pub fn reinitialize(
         &mut self,
         n: usize,

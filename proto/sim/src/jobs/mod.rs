@@ -141,7 +141,8 @@ impl World {
             self.cover("job-failed");
             return self.failed_job(n, "injected");
         }
-        let Some(stage) = self.checkpoint_first(n, &run, stage) else {
+        let stage = self.checkpoint_first(n, &run, stage);
+        let Some(stage) = stage.and_then(|stage| self.check_source_first(n, &run, stage)) else {
             return;
         };
         match &run.job {

@@ -22,6 +22,7 @@ mod shutdowns;
 mod sites;
 mod slots;
 mod slow_host;
+mod source_check;
 mod unlisted;
 mod voters;
 

@@ -130,6 +130,15 @@ fn copied(cx: &mut Context, finished: &Finished) {
             return;
         }
     }
+    // The standby has kept running, and must follow the next leader without a delay.
+    let is_over = match (&finished.job, &finished.end) {
+        (Job::Reinitialize { request, .. }, JobEnd::Failed(_)) => request.is_some(),
+        (Job::Reinitialize { .. }, JobEnd::Cancelled) => true,
+        _ => false,
+    };
+    if is_over && *dir == DataDir::Initialised && cx.open_sample().is_some() {
+        return;
+    }
     match finished.end {
         JobEnd::Done | JobEnd::StillStarting => {
             // The first member of a standby cluster: its keys are written next. Any other copy belongs to an existing

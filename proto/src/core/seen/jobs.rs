@@ -1,6 +1,7 @@
 //! Jobs: long, cancellable operations on the local PostgreSQL. One runs at a time, and the next observation has its
 //! result.
 
+use super::Phase;
 use crate::ids::{Epoch, JobId, MemberName, SystemId};
 use crate::time::MonoTime;
 use crate::wal::{Lsn, Timeline};
@@ -201,6 +202,14 @@ pub enum StopReason {
 }
 
 impl Job {
+    /// The job's phase until it reports another.
+    pub fn first_phase(&self) -> Phase {
+        match self {
+            Self::Reinitialize { .. } => Phase::CheckingSource,
+            _ => "begun".into(),
+        }
+    }
+
     /// Whether the job only starts a stopped server.
     pub fn is_start(&self) -> bool {
         matches!(self, Self::StartPrimary { .. } | Self::StartStandby { .. })

@@ -252,6 +252,11 @@ pub struct RunningJob {
 }
 
 impl RunningJob {
+    /// Whether this is a reinitialization that has changed nothing yet.
+    pub fn only_checks(&self) -> bool {
+        self.phase == Phase::CheckingSource
+    }
+
     /// Whether PostgreSQL was signalled to stop, and accepts no more clients.
     pub fn goes_down(&self) -> bool {
         matches!(self.job, Job::Stop { .. }) && (self.ended.is_some() || self.phase.is_stopping())

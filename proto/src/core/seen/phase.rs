@@ -7,6 +7,8 @@ use std::fmt;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]
 pub enum Phase {
+    /// A reinitialization checks that a clone is possible. Nothing has been stopped or changed yet.
+    CheckingSource,
     /// PostgreSQL starts.
     Starting,
     /// The checkpoint before a stop runs, while PostgreSQL still serves clients.
@@ -38,6 +40,7 @@ impl Phase {
 impl fmt::Display for Phase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
+            Self::CheckingSource => "checking the source",
             Self::Starting => "starting",
             Self::Checkpoint => "checkpoint",
             Self::Stopping => "stopping",
@@ -53,6 +56,7 @@ impl fmt::Display for Phase {
 impl From<&str> for Phase {
     fn from(text: &str) -> Self {
         match (text, text.strip_prefix("promoting, ")) {
+            ("checking the source", _) => Self::CheckingSource,
             ("starting", _) => Self::Starting,
             ("checkpoint", _) => Self::Checkpoint,
             ("stopping", _) => Self::Stopping,

@@ -144,6 +144,9 @@ pub struct MemberRecord {
     /// The member is being rewound. Patroni does not publish this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rewinding: bool,
+    /// The member checks its source, and is reinitialized if the check passes. Patroni does not publish this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_clone: bool,
 }
 
 impl MemberRecord {
@@ -195,6 +198,7 @@ impl MemberRecord {
                 .get("garden_trouble")
                 .and_then(|v| Trouble::deserialize(v).ok()),
             rewinding: flag("garden_rewinding"),
+            awaits_clone: flag("garden_awaits_clone"),
         })
     }
 
@@ -264,6 +268,8 @@ impl MemberRecord {
             "garden_rewinding",
             self.rewinding.then_some(Value::Bool(true)),
         );
+        let awaits_clone = self.awaits_clone.then_some(Value::Bool(true));
+        put("garden_awaits_clone", awaits_clone);
         Value::Object(map).to_string()
     }
 

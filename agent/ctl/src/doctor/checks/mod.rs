@@ -35,6 +35,7 @@ const CHECKS: &[Check] = &[
     successors::differences,
     successors::databases,
     successors::lost,
+    super::free_slot::check,
     replication::slots,
     replication::archive,
     replication::timeline_in_archive,

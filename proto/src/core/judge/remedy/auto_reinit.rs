@@ -91,7 +91,7 @@ pub fn conditions(
     )?;
     let is_cloned =
         |record: &MemberRecord| record.state.as_deref() == Some(PgState::CreatingReplica.as_str());
-    let cloned = others(view, &s.me).find(|(_, record)| is_cloned(record));
+    let cloned = others(view, &s.me).find(|(_, record)| record.awaits_clone || is_cloned(record));
     cloned.map_or(Ok(primary), |(name, _)| {
         Err(format!("{name} is being cloned"))
     })

@@ -2,6 +2,7 @@
 
 pub(super) mod logical_slots;
 mod quorum_failover;
+pub(super) mod source_check;
 mod suspicion;
 mod switchover;
 

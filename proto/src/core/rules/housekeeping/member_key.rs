@@ -61,12 +61,12 @@ fn same_but_for_positions(published: &MemberRecord, wanted: &MemberRecord) -> bo
 fn member_record(cx: &Context) -> MemberRecord {
     let sample = cx.sample();
     let replica = sample.filter(|sample| sample.in_recovery);
-    // WAL positions are not published during a job, except a promotion.
+    // WAL positions are not published during a job, except a promotion and the check before a reinitialization.
     let quiet = cx
         .seen
         .job
         .as_ref()
-        .is_none_or(|j| matches!(j.job, Job::Promote { .. }));
+        .is_none_or(|j| matches!(j.job, Job::Promote { .. }) || j.only_checks());
     let leading = matches!(cx.lock, Lock::Mine(_));
     let unconfirmed = leading && sample.is_some_and(|s| !cx.memory.checkpoint.is_done(s.timeline));
     let mut tags = cx.settings.tags.published();
@@ -120,6 +120,7 @@ fn member_record(cx: &Context) -> MemberRecord {
             .zip(sample)
             .and_then(|(view, sample)| slots::copies(view, &cx.settings.cluster, sample)),
         trouble: cx.memory.trouble,
+        awaits_clone: (cx.seen.job.as_ref()).is_some_and(|j| j.only_checks()),
         rewinding: (cx.seen.job.as_ref()).is_some_and(|j| matches!(j.job, Job::Rewind { .. })),
     }
 }

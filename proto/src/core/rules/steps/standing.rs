@@ -12,7 +12,7 @@ use crate::wal::Timeline;
 use serde_json::{Map, Value, json};
 
 pub fn state(cx: &Context) -> PgState {
-    if let Some(job) = &cx.seen.job {
+    if let Some(job) = cx.seen.job.as_ref().filter(|job| !job.only_checks()) {
         return match &job.job {
             Job::Bootstrap => PgState::Initdb,
             Job::Clone { .. } | Job::Reinitialize { .. } if starts(job) => PgState::Starting,
