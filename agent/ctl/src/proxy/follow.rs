@@ -2,7 +2,7 @@
 
 use super::config::{self, List};
 use super::members::Members;
-use super::pgbouncer::pgbouncer_users;
+use super::pgbouncer::{pgbouncer_users, requiring_passwords};
 use super::processes::{self, OldWorkers};
 use super::running::{Running, Wanted, send};
 use super::server::Server;
@@ -34,7 +34,11 @@ pub async fn follow_members(args: FollowMembers) -> CtlResult<()> {
     let mut known: Vec<String> = Vec::new();
     loop {
         let mut problems = Vec::new();
-        let steps = [follower.haproxy(&mut problems).await, follower.pgbouncer()];
+        let steps = [
+            follower.haproxy(&mut problems).await,
+            follower.auth_query(),
+            follower.pgbouncer(),
+        ];
         problems.extend(steps.into_iter().filter_map(Result::err));
         for problem in problems.iter().filter(|problem| !known.contains(problem)) {
             say!("Problem: {problem}");
@@ -124,6 +128,25 @@ impl Follower {
         processes::reload(master)?;
         self.reloaded_for = Some(text);
         say!("Reloaded HAProxy. {why}");
+        Ok(())
+    }
+
+    /// Repairs the `auth_query` that version 0.6.0 has installed.
+    fn auth_query(&self) -> Result<(), String> {
+        let file = self.args.file.with_file_name("pgbouncer.ini");
+        let failed = |err: io::Error| format!("{} is left alone: {err}", file.display());
+        // A link stays a link.
+        let place = match fs::canonicalize(&file) {
+            Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(()),
+            found => found.map_err(failed)?,
+        };
+        let Some(text) = requiring_passwords(&fs::read_to_string(&place).map_err(failed)?) else {
+            return Ok(());
+        };
+        let staged = stage(&place, &text).and_then(|staged| commit(&staged, &place));
+        staged.map_err(failed)?;
+        processes::reload_pgbouncer(&self.args.run_dir)?;
+        say!("{} now refuses roles without a password", file.display());
         Ok(())
     }
 

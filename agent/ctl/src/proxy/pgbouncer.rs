@@ -20,6 +20,12 @@ const WRITES: u16 = 5000;
 /// How many times `/config` is written while others keep changing it.
 const ATTEMPTS: usize = 5;
 
+/// How `auth_query` begins, also in the files of version 0.6.0.
+const QUERY: &str = "auth_query = SELECT usename, passwd FROM pg_catalog.pg_shadow WHERE ";
+
+/// Before version 1.26.2, PgBouncer replaces a null password with a fixed text, and accepts that text from a client.
+const HAS_PASSWORD: &str = "passwd IS NOT NULL";
+
 /// `pgbouncer.ini`, the same for all hosts. With `certs_dir`, both sides use TLS.
 pub fn pgbouncer_ini(certs_dir: Option<&str>) -> String {
     let tls = certs_dir.map(|dir| {
@@ -50,7 +56,7 @@ auth_type = scram-sha-256
 auth_file = {PGBOUNCER_USERS}
 ; The query runs in the client's database, and only a superuser can read the passwords in all of them. Each name has
 ; its schema, because the owner of a database can set search_path.
-auth_query = SELECT usename, passwd FROM pg_catalog.pg_shadow WHERE usename OPERATOR(pg_catalog.=) $1 \
+{QUERY}{HAS_PASSWORD} AND usename OPERATOR(pg_catalog.=) $1 \
 AND NOT usesuper AND NOT userepl AND (valuntil IS NULL OR valuntil OPERATOR(pg_catalog.>) pg_catalog.now())
 ; The agents hold the clients during a planned change of the primary.
 admin_users = {POOLER_USER}
@@ -70,6 +76,17 @@ log_stats = 0
 {}",
         tls.unwrap_or_default()
     )
+}
+
+/// This `pgbouncer.ini` with an `auth_query` that finds no role without a password. `None` if it has one already, or an
+/// operator's own query.
+pub(super) fn requiring_passwords(ini: &str) -> Option<String> {
+    let repair = |line: &str| match line.strip_prefix(QUERY) {
+        Some(rest) if !rest.contains(HAS_PASSWORD) => format!("{QUERY}{HAS_PASSWORD} AND {rest}"),
+        _ => line.to_owned(),
+    };
+    let repaired: String = ini.split_inclusive('\n').map(repair).collect();
+    (repaired != ini).then_some(repaired)
 }
 
 /// PgBouncer's `auth_file` for these users and passwords.

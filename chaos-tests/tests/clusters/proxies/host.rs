@@ -184,7 +184,7 @@ pub fn certificate(cluster: &Cluster) -> Result<PathBuf> {
     Ok(dir)
 }
 
-fn give_to_server(path: &Path) -> Result<()> {
+pub fn give_to_server(path: &Path) -> Result<()> {
     let user = server_account()?.map(|user| user.uid.as_raw());
     Ok(std::os::unix::fs::chown(path, user, None)?)
 }
