@@ -313,6 +313,16 @@ impl Driver {
     }
 }
 
+fn escalation(why: StopReason) -> Escalation {
+    match why {
+        // The other site needs the shutdown checkpoint and all WAL before it.
+        StopReason::DemoteCluster => Escalation::Never,
+        StopReason::Shutdown => Escalation::UntilWalEnds,
+        // Guarantee L2: in strict mode, the next leader's commits may wait for this member.
+        _ => Escalation::Always,
+    }
+}
+
 async fn carry_out_job(cx: &JobCx, job: &Job) -> Result<JobEnd, JobError> {
     match job {
         Job::Bootstrap => bootstrap::run(cx).await,
@@ -352,18 +362,16 @@ async fn carry_out_job(cx: &JobCx, job: &Job) -> Result<JobEnd, JobError> {
                 mode: *mode,
                 checkpoint_first: *checkpoint_first,
                 timeout: *timeout,
-                escalation: match why {
-                    // The other site needs the shutdown checkpoint and all WAL before it.
-                    StopReason::DemoteCluster => Escalation::Never,
-                    StopReason::Shutdown => Escalation::UntilWalEnds,
-                    // Guarantee L2: in strict mode, the next leader's commits may wait for this member.
-                    _ => Escalation::Always,
-                },
+                escalation: escalation(*why),
                 tells_end: true,
             };
             stop::run(cx, &stop, *why).await
         }
-        Job::Promote { epoch: _, above } => promote::run(cx, *above).await,
+        Job::Promote {
+            above,
+            advance_past,
+            ..
+        } => promote::run(cx, *above, *advance_past).await,
         Job::Restart {
             timeout,
             request,

@@ -156,6 +156,12 @@ impl Postgres {
         self.shared.generation.store(generation, Ordering::Release);
     }
 
+    /// Sets whether the next configuration synchronizes failover slots, and returns whether that has changed.
+    pub fn synchronize_slots(&self, on: bool) -> bool {
+        let flag = &self.shared.ctx.synchronizes_slots;
+        flag.swap(on, Ordering::Relaxed) != on
+    }
+
     /// Writes the configuration and reloads PostgreSQL. Reports `Task::Configure`.
     pub fn configure(&self, wanted: WantedConf) {
         self.order(Order::Configure(wanted));

@@ -106,6 +106,7 @@ fn promotion_hangs(request: Option<&str>, seconds: u64) -> Fixture {
         let job = Job::Promote {
             epoch: Epoch(0),
             above: Timeline(1),
+            advance_past: None,
         };
         scene.o.job = Some(RunningJob {
             phase: "promoting".into(),

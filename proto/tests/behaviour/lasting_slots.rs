@@ -390,3 +390,96 @@ fn a_standby_that_is_never_promoted_needs_feedback_only_for_a_cascade() {
     let feeding = plain.standby_says("node3", json!({"tags": {"replicatefrom": "node2"}}));
     assert!(needs(feeding, nofailover));
 }
+
+/// node1 leads on timeline 2, which began at 90. `/status` has these further fields for `cdc`.
+fn after_a_failover(fields: Value, row: Option<SlotRow>) -> Value {
+    let mut entry = object(
+        json!({"database": "db", "plugin": "pgoutput", "fate": "kept", "confirmed": 85,
+        "declared": false, "holder": ["node2", 1]}),
+    );
+    entry.extend(object(fields));
+    let is_failover = entry.contains_key("failover");
+    let list = if is_failover {
+        "garden_failover_slots"
+    } else {
+        "garden_logical_slots"
+    };
+    let mut status = json!({"optime": 99, "garden_logical_slots": {}});
+    status[list] = json!({"cdc": entry});
+    let leader = node("node1", json!({}))
+        .key("status", Some(&status.to_string()))
+        .key(
+            "history",
+            Some(r#"[[1, 90, "no recovery target specified"]]"#),
+        )
+        .with(|scene| {
+            if let Sql::Sample(sample) = &mut scene.o.postgres.sql {
+                sample.timeline = Some(Timeline(2));
+                sample.slots.extend(row);
+            }
+        });
+    leader.value_written_by(Task::Status)[list]["cdc"].clone()
+}
+
+#[test]
+fn after_a_failover_the_consumers_position_is_compared_with_the_fork() {
+    let unchecked = |confirmed: u64, resumed: bool| json!({"timeline": 1, "confirmed": confirmed, "resumed": resumed});
+    let first = after_a_failover(json!({}), Some(slot("cdc")));
+    assert_eq!(first["unchecked"], unchecked(85, false));
+    let null = || Value::Null;
+    for (before, requested, confirmed, next, ahead) in [
+        (unchecked(85, false), None, 85, unchecked(85, false), null()),
+        (unchecked(85, false), Some(90), 99, null(), null()),
+        (unchecked(85, false), Some(91), 99, null(), json!(91)),
+        (unchecked(95, false), None, 85, null(), json!(95)),
+        (unchecked(85, false), None, 99, unchecked(85, true), null()),
+        // This position may be from the new leader.
+        (
+            unchecked(85, true),
+            Some(95),
+            99,
+            unchecked(85, true),
+            null(),
+        ),
+    ] {
+        let row = SlotRow {
+            requested_lsn: requested.map(Lsn),
+            confirmed_flush_lsn: Lsn(confirmed),
+            ..slot("cdc")
+        };
+        let entry = after_a_failover(
+            json!({"holder": ["node1", 2], "unchecked": before}),
+            Some(row),
+        );
+        assert_eq!(entry["fate"], "kept");
+        assert_eq!(
+            (&entry["unchecked"], &entry["ahead"]["position"]),
+            (&next, &ahead),
+            "{before}"
+        );
+    }
+}
+
+#[test]
+fn a_failover_slot_is_listed_apart_and_is_lost_unless_its_holder_has_dropped_it() {
+    let row = SlotRow {
+        failover: true,
+        ..slot("cdc")
+    };
+    let listed = json!({"failover": true});
+    assert_eq!(after_a_failover(listed.clone(), Some(row))["fate"], "kept");
+    assert_eq!(after_a_failover(listed, None)["fate"], "missing");
+    let own = json!({"failover": true, "holder": ["node1", 2]});
+    assert_ne!(after_a_failover(own, None)["fate"], "missing");
+}
+
+#[test]
+fn a_standby_makes_no_copy_of_a_failover_slot_and_drops_an_earlier_one() {
+    let entry = json!({"database": "db", "plugin": "pgoutput", "fate": "kept", "confirmed": 90,
+        "declared": false, "holder": ["node1", 1], "failover": true});
+    let status =
+        json!({"optime": 99, "garden_logical_slots": {}, "garden_failover_slots": {"cdc": entry}});
+    let standby = || node("node2", json!({})).key("status", Some(&status.to_string()));
+    assert_ne!(standby().job().0, "copy-slots");
+    assert_eq!(standby().has_slot(slot("cdc")).slot_work().drop, ["cdc"]);
+}

@@ -315,6 +315,7 @@ fn a_standby_whose_pre_promote_failed_keeps_serving_reads() {
                     job: Job::Promote {
                         epoch: Epoch(0),
                         above: Timeline(1),
+                        advance_past: None,
                     },
                     at: NOW,
                     end,

@@ -185,6 +185,7 @@ fn a_leader_whose_promotions_fail_after_each_start_steps_aside() {
         let promote = Job::Promote {
             epoch: Epoch(1),
             above: Timeline(1),
+            advance_past: None,
         };
         let failed = JobEnd::Failed(proto::core::seen::Failure::Other("it ended".into()));
         rules.push(after(&ended, promote, failed));

@@ -4,6 +4,7 @@
 //! the access rules. Nothing here reloads PostgreSQL.
 
 mod earlier;
+mod failover_slots;
 pub mod guc;
 pub mod hba;
 pub(crate) mod limited;
@@ -20,17 +21,18 @@ pub(super) use text::{replace_include, restore_include};
 
 use super::connect::{self, ConninfoKind, same_number};
 use super::context::PgContext;
-use super::pgdata::controldata;
+use super::pgdata::{advance, controldata};
 use super::pgdata::{file_mode, remove_durably, write_durably};
 use garden_client::disk::read_small;
 use garden_config::{AgentConfig, PostgresConfig};
 use proto::core::seen::Upstream;
-use proto::wal::Timeline;
+use proto::wal::{Lsn, Timeline};
 use serde_json::{Map, Value};
 use settings::Settings;
 use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use text::{include_line, render};
 use tracing::{info, warn};
@@ -173,11 +175,16 @@ pub async fn write(ctx: &PgContext, state: &ConfState) -> Result<Written, ConfEr
         && ctx.cluster().is_synchronous()
         && !state.keep_existing_recovery;
     let archiving = ctx.archiving.clone();
+    let synchronizes = ctx.synchronizes_slots.load(Ordering::Relaxed);
     let job = tokio::task::spawn_blocking(move || {
         let pg = &config.postgresql;
         std::fs::create_dir_all(&pg.config_dir).map_err(at("create", &pg.config_dir))?;
         keep_base(pg)?;
         let values = own_archive::included(pg);
+        if synchronizes {
+            let own = own_archive::with_auto_conf(pg, values.clone());
+            failover_slots::supply(&mut server, &recovery, &own, version);
+        }
         // A command that is not UTF-8 cannot be written back.
         let is_usable = |text: &&String| !text.is_empty() && !text.contains('\u{fffd}');
         let own = values.get("restore_command").filter(is_usable);
@@ -317,6 +324,12 @@ fn write_files(
             text.push_str(&include_of_own(pg, name));
         }
     }
+    if state.standby && !state.as_primary {
+        // The promotion has not taken place, and the next one decides again.
+        advance::settle(&pg.data_dir).map_err(at("remove", &pg.data_dir.join(advance::FILE)))?;
+    } else if advance::is_owed(&pg.data_dir) {
+        text.push_str(&include_of_own(pg, advance::FILE));
+    }
     changed |= replace(pg, &main_file(pg), &text)?;
     changed |= write_access_rules(pg, state)?;
     if !state.keep_existing_recovery {
@@ -324,6 +337,17 @@ fn write_files(
         changed |= write_signal_files(pg, state)?;
     }
     Ok(Written { changed })
+}
+
+/// Adds the file that keeps a promoted server read-only to the configuration. Does blocking I/O.
+pub(super) fn owe_advance(pg: &PostgresConfig, past: Lsn) -> Result<(), ConfError> {
+    let (main, include) = (main_file(pg), include_of_own(pg, advance::FILE));
+    advance::owe(&pg.data_dir, past).map_err(at("write", &pg.data_dir.join(advance::FILE)))?;
+    let mut text = std::fs::read_to_string(&main).map_err(at("read", &main))?;
+    if !text.contains(&include) {
+        text.push_str(&include);
+    }
+    replace(pg, &main, &text).map(drop)
 }
 
 /// Directories that PostgreSQL expects and a fresh container lacks.

@@ -1,6 +1,6 @@
 //! Leaves out the settings that the agent supplies for `garden.backup` where PostgreSQL's own files have the
 //! operator's: `postgresql.base.conf`, what that includes, and `ALTER SYSTEM`. Also finds the operator's
-//! `restore_command` there. Does blocking I/O.
+//! `restore_command` there, and the settings for failover slots. Does blocking I/O.
 
 use super::settings::Settings;
 use super::text::included_file;
@@ -11,23 +11,31 @@ use garden_config::{AgentConfig, PostgresConfig};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-const NAMES: [&str; 4] = [
+const NAMES: [&str; 6] = [
     "archive_command",
     "archive_library",
     "archive_timeout",
     "restore_command",
+    "hot_standby_feedback",
+    "sync_replication_slots",
 ];
 
 /// PostgreSQL's limit for nested includes.
 const DEPTH: u32 = 10;
 
-/// The last values of the settings for the archive.
+/// The last values of these settings.
 pub(super) type Values = BTreeMap<&'static str, String>;
 
 /// What the file that `postgresql.conf` includes has of them.
 pub(super) fn included(pg: &PostgresConfig) -> Values {
     let mut values = Values::new();
     scan(&pg.config_dir.join(included_file(pg)), DEPTH, &mut values);
+    values
+}
+
+/// Adds what `ALTER SYSTEM` has set.
+pub(super) fn with_auto_conf(pg: &PostgresConfig, mut values: Values) -> Values {
+    scan(&pg.data_dir.join("postgresql.auto.conf"), 0, &mut values);
     values
 }
 
@@ -39,7 +47,7 @@ pub(crate) fn is_supplied(command: &str) -> bool {
 /// Returns whether the supplied `restore_command` was left out.
 pub(super) fn respect(
     config: &AgentConfig,
-    mut values: Values,
+    values: Values,
     server: &mut Settings,
     recovery: &mut Settings,
 ) -> bool {
@@ -51,7 +59,7 @@ pub(super) fn respect(
         .get("restore_command")
         .is_some_and(|text| !text.is_empty());
     // The agent removes recovery settings from this file.
-    scan(&pg.data_dir.join("postgresql.auto.conf"), 0, &mut values);
+    let values = with_auto_conf(pg, values);
     let has = |name: &str| values.get(name).is_some_and(|text| !text.is_empty());
     let has_archive = has("archive_command") || has("archive_library");
     for (name, is_own) in [

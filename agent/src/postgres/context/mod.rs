@@ -36,7 +36,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::Stdio;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::process::Command;
@@ -123,6 +123,10 @@ pub struct PgContext {
     pub(crate) stream: stream::Stream,
     /// Why the running server does not work for its clients.
     pub(crate) vitals: vitals::Vitals,
+    /// See [`proto::core::judge::slots::synchronizes`].
+    pub(crate) synchronizes_slots: Arc<AtomicBool>,
+    /// Held while the WAL is advanced after a promotion.
+    pub(super) advancing: Arc<tokio::sync::Mutex<()>>,
     /// The backoff for each database in which work on logical slots has failed.
     pub(super) patience: Backoff,
     /// The monitoring session with the local server.
@@ -223,6 +227,8 @@ impl PgContext {
             archive_wait: Default::default(),
             stream: Default::default(),
             vitals: Default::default(),
+            synchronizes_slots: Arc::default(),
+            advancing: Arc::default(),
             patience: Backoff::default(),
             kept: MonitorConnection::default(),
             control: Known::default(),

@@ -12,11 +12,12 @@ use crate::postgres::pgdata::controldata;
 use crate::postgres::pgdata::history;
 use crate::postgres::shared::tool::Tool;
 use crate::postgres::shared::{JobCx, JobError, ProcessSet};
+use crate::postgres::slots::advance_wal;
 use garden_client::postgres::ConnectError;
 use garden_config::value::shell_words;
 use nix::sys::signal::Signal;
 use proto::core::seen::{ControlState, Failure, JobEnd, Phase};
-use proto::wal::Timeline;
+use proto::wal::{Lsn, Timeline};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -39,12 +40,12 @@ const CONFLICT_GRACE: Duration = Duration::from_millis(500);
 
 /// Terminates the sessions that block the startup process. Lock holders are found in `pg_locks`, because
 /// `pg_blocking_pids` does not cover that process. For a snapshot or buffer pin conflict, all sessions in a transaction
-/// are terminated.
+/// are terminated. So is the slot sync worker, which in some releases keeps waiting for a lost primary.
 const END_CONFLICTING: &str = "\
 WITH startup AS (SELECT pid, wait_event_type, wait_event FROM pg_catalog.pg_stat_activity WHERE backend_type = 'startup') \
 SELECT a.pid, COALESCE(a.usename::text, ''), pg_catalog.pg_terminate_backend(a.pid) \
 FROM pg_catalog.pg_stat_activity a, startup s \
-WHERE a.backend_type = 'client backend' AND a.pid <> pg_catalog.pg_backend_pid() AND CASE \
+WHERE a.backend_type = 'slotsync worker' OR a.backend_type = 'client backend' AND a.pid <> pg_catalog.pg_backend_pid() AND CASE \
   WHEN s.wait_event_type = 'Lock' THEN EXISTS (SELECT FROM pg_catalog.pg_locks w JOIN pg_catalog.pg_locks h \
     USING (locktype, database, relation) WHERE w.pid = s.pid AND NOT w.granted AND h.pid = a.pid AND h.granted) \
   ELSE (s.wait_event LIKE 'RecoveryConflict%' OR s.wait_event IN ('BufferPin', 'BufferCleanup')) \
@@ -55,7 +56,11 @@ const TELL_MAX: Duration = Duration::from_secs(300);
 
 /// [`proto::core::seen::Job::Promote`]. The job has no timeout. The HA rules, which know the state
 /// of the other members, cancel the job if it takes too long (`core/rules/lead/promotion/mod.rs`).
-pub(crate) async fn run(job: &JobCx, above: Timeline) -> Result<JobEnd, JobError> {
+pub(crate) async fn run(
+    job: &JobCx,
+    above: Timeline,
+    advance_past: Option<Lsn>,
+) -> Result<JobEnd, JobError> {
     let above = free_timeline::check(job, above).await?;
     pre_promote(job).await?;
     job.check()?;
@@ -72,6 +77,10 @@ pub(crate) async fn run(job: &JobCx, above: Timeline) -> Result<JobEnd, JobError
             "this copy of a logical slot may not be usable: its consumer may have to be resynchronized after this promotion"
         );
     }
+    let advance = match advance_past {
+        Some(past) => Some(advance_wal::prepare(&job.shared, past).await),
+        None => None,
+    };
     job.enter(Phase::Promoting(None)).await;
     let client = match order(job).await {
         Ok(client) => client,
@@ -82,6 +91,9 @@ pub(crate) async fn run(job: &JobCx, above: Timeline) -> Result<JobEnd, JobError
         }
     };
     let end = wait_out_of_recovery(job, client, true).await?;
+    if let Some(advance) = advance {
+        advance.run(&job.shared).await;
+    }
     job.ctx().clashes.with(|found| found.harmful = false);
     gaps::fill(&job.shared);
     super::unlogged::report(job.ctx());

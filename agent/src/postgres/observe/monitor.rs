@@ -100,6 +100,9 @@ SELECT recovering, \
    FROM pg_catalog.pg_stat_replication r) s), \
  (SELECT ROWS FROM (SELECT slot_name, slot_type, \
    database, plugin, active, temporary, xmin IS NOT NULL AS has_xmin, restart_lsn, confirmed_flush_lsn, \
+   CASE WHEN slot_type = 'logical' AND active THEN (SELECT (pg_catalog.regexp_match(query, \
+     '^START_REPLICATION +SLOT +[^ ]+ +LOGICAL +([0-9A-F]{1,8}/[0-9A-F]{1,8})', 'i'))[1] \
+     FROM pg_catalog.pg_stat_get_activity(active_pid) WHERE backend_type = 'walsender') END AS requested_lsn, \
    SLOTS FROM pg_catalog.pg_replication_slots) s), \
  CASE WHEN recovering AND NOT EXISTS (SELECT FROM receiver) THEN \
    (SELECT EXTRACT(epoch FROM pg_catalog.clock_timestamp() - backend_start)::float8 \
@@ -411,6 +414,7 @@ struct SlotJson {
     failover: bool,
     synced: bool,
     temporary: bool,
+    requested_lsn: Position,
 }
 
 impl From<SlotJson> for SlotRow {
@@ -428,6 +432,7 @@ impl From<SlotJson> for SlotRow {
             failover: row.failover,
             synced: row.synced,
             temporary: row.temporary,
+            requested_lsn: row.requested_lsn.lsn().some(),
         }
     }
 }

@@ -92,6 +92,7 @@ struct DiskFacts {
     running: Option<i32>,
     starting: bool,
     signal_file: bool,
+    awaits_advance: bool,
     state: FoundState,
     last_reinit: proto::core::seen::LastReinit,
     control_modified: Option<SystemTime>,
@@ -112,6 +113,7 @@ impl DiskFacts {
             running: alive.or_else(|| pgdata::running_postmaster(dir)),
             starting: pgdata::is_starting(dir),
             signal_file: pgdata::has_signal_file(dir),
+            awaits_advance: pgdata::advance::is_owed(dir),
             state: pgdata::read_state(dir),
             last_reinit: pgdata::auto_reinit::last(dir),
             control_modified: control.and_then(|meta| meta.modified()).ok(),
@@ -190,6 +192,7 @@ pub async fn sample(ctx: &PgContext, state: &mut ProbeState) -> LocalPostgres {
         led: cut_off.led,
         stored_grant: KeptTime::now(cut_off.stored_grant),
         unguarded: false,
+        awaits_advance: disk.as_ref().is_some_and(|disk| disk.awaits_advance),
         last_reinit: disk.as_ref().map(|d| d.last_reinit).unwrap_or_default(),
         awaits_approval: ctx.lost.awaits_approval() && ctx.cluster().native.rewind_needs_approval,
     }

@@ -10,6 +10,7 @@ use crate::guardian::GuardianError;
 use crate::postgres::pgdata;
 use crate::postgres::shared::event::PgEvent;
 use crate::postgres::shared::{ProcessSet, Shared};
+use crate::postgres::slots::advance_wal;
 use proto::core::seen::{Process, Sql};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -124,6 +125,7 @@ pub(crate) async fn sampler(shared: Arc<Shared>, pace: Arc<Pace>, stop: Cancella
         let sample = Arc::new(sample);
         shared.ctx.lost.note(&shared.ctx, &sample).await;
         crash.note(&sample);
+        advance_wal::resume(&shared, &sample);
         if state.is_denied() {
             lockout.repair(&shared, &sample);
         }

@@ -6,6 +6,7 @@
 //! The synchronous functions block, forever if the disk hangs. Call them through [`on_disk`], which uses another thread
 //! and a timeout.
 
+pub(crate) mod advance;
 pub(crate) mod auto_reinit;
 pub mod bootstrap_rules;
 pub(crate) mod children;

@@ -1,9 +1,11 @@
 //! Creates, advances and drops replication slots on the local server.
 //!
-//! `advance` advances a standby's copies of logical slots, `proof` verifies that such a copy is usable, and
-//! `sync_worker` restarts PostgreSQL's slot synchronization. Copying a slot needs a restart, and is therefore a job.
+//! `advance` advances a standby's copies of logical slots, `proof` verifies that such a copy is usable,
+//! `sync_worker` restarts PostgreSQL's slot synchronization, and `advance_wal` protects the consumers in a failover.
+//! Copying a slot needs a restart, and is therefore a job.
 
 mod advance;
+pub(super) mod advance_wal;
 pub(super) mod proof;
 pub(super) mod sync_worker;
 

@@ -40,6 +40,7 @@ async fn diverged(port: u16, old: &str, new: &str) -> (Node, Node) {
     let promote = Job::Promote {
         epoch: Epoch(0),
         above: Timeline::FIRST,
+        advance_past: None,
     };
     assert_eq!(b.job(promote).await, JobEnd::Done);
     a.query("SELECT pg_switch_wal()").await;

@@ -197,7 +197,15 @@ fn a_rewind_may_use_the_restore_command_of_a_file_that_the_owner_includes() {
         let mut b = Node::new("b", 23851, "");
         assert_eq!(b.job(clone_of(&a)).await, JobEnd::Done);
         let (epoch, above) = (Epoch(0), Timeline::FIRST);
-        assert_eq!(b.job(Job::Promote { epoch, above }).await, JobEnd::Done);
+        assert_eq!(
+            b.job(Job::Promote {
+                epoch,
+                above,
+                advance_past: None
+            })
+            .await,
+            JobEnd::Done
+        );
         a.query("CREATE TABLE only_here()").await;
         let source = b.upstream();
         assert_eq!(a.job(Job::Rewind { source }).await, JobEnd::Done);

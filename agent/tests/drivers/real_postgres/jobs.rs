@@ -49,6 +49,7 @@ fn promote() -> Job {
     Job::Promote {
         epoch: Epoch(0),
         above: Timeline::FIRST,
+        advance_past: None,
     }
 }
 
@@ -167,6 +168,7 @@ fn a_promotion_skips_timelines_that_exist_and_others_can_follow() {
         let promote = Job::Promote {
             epoch: Epoch(0),
             above: Timeline(3),
+            advance_past: None,
         };
         assert_eq!(b.job(promote).await, JobEnd::Done);
         let timeline = "SELECT substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8)";
@@ -279,6 +281,7 @@ fn a_diverged_standby_acknowledges_what_it_does_not_have() {
         let promote = Job::Promote {
             epoch: Epoch(1),
             above: Timeline::FIRST,
+            advance_past: None,
         };
         assert_eq!(b.job(promote).await, JobEnd::Done);
         b.query("CREATE TABLE only_here(i int)").await;

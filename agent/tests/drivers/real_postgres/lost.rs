@@ -24,6 +24,7 @@ async fn failover(port: u16, edit: impl FnOnce(&mut NativeConfig)) -> (Node, Nod
     let promote = Job::Promote {
         epoch: Epoch(0),
         above: Timeline::FIRST,
+        advance_past: None,
     };
     assert_eq!(b.job(promote).await, JobEnd::Done);
     for sql in [
@@ -185,6 +186,7 @@ fn reinit_records_discarded_wal_only_on_a_diverged_standby() {
         let promote = Job::Promote {
             epoch: Epoch(0),
             above: Timeline::FIRST,
+            advance_past: None,
         };
         assert_eq!(b.job(promote).await, JobEnd::Done);
         for rows in ["(1)", "(2), (3)", "(4)"] {
@@ -214,7 +216,15 @@ fn reinit_keeps_the_data_if_the_leader_fails_while_wal_is_saved() {
         let mut b = Node::new("b", 23415, "");
         assert_eq!(b.job(clone_of(&a)).await, JobEnd::Done);
         let (epoch, above) = (Epoch(0), Timeline::FIRST);
-        assert_eq!(b.job(Job::Promote { epoch, above }).await, JobEnd::Done);
+        assert_eq!(
+            b.job(Job::Promote {
+                epoch,
+                above,
+                advance_past: None
+            })
+            .await,
+            JobEnd::Done
+        );
         a.query("CREATE TABLE diverged ()").await;
         a.driver.lineage("b".into(), b.upstream());
         assert_eq!(a.task(Task::Lineage).await, TaskResult::Done);

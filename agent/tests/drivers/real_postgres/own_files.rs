@@ -109,7 +109,15 @@ async fn pair(port: u16, of_primary: &str, extra: &str) -> (Node, Node) {
 async fn diverged(port: u16, extra: &str) -> (Node, Node) {
     let (mut a, mut b) = pair(port, extra, "").await;
     let (epoch, above) = (Epoch(0), Timeline::FIRST);
-    assert_eq!(b.job(Job::Promote { epoch, above }).await, JobEnd::Done);
+    assert_eq!(
+        b.job(Job::Promote {
+            epoch,
+            above,
+            advance_past: None
+        })
+        .await,
+        JobEnd::Done
+    );
     a.query("CREATE TABLE only_here()").await;
     stop(&mut a).await;
     (a, b)

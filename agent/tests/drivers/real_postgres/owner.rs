@@ -150,6 +150,7 @@ fn a_rewind_can_use_the_archive_after_a_cut_off() {
         let promote = Job::Promote {
             epoch: Epoch(0),
             above: Timeline::FIRST,
+            advance_past: None,
         };
         assert_eq!(b.job(promote).await, JobEnd::Done);
         a.query("CREATE TABLE only_here()").await;

@@ -107,6 +107,7 @@ fn a_standby_that_crashed_after_a_failover_is_on_the_new_timeline() {
         let promote = Job::Promote {
             epoch: Epoch(1),
             above: Timeline(1),
+            advance_past: None,
         };
         assert_eq!(b.job(promote).await, JobEnd::Done);
         let follow = Job::Follow {
@@ -206,7 +207,15 @@ fn the_end_of_the_wal_of_a_stopped_or_rewound_standby_is_read() {
 
         start_alone(&mut b).await;
         let (epoch, above) = (Epoch(0), Timeline::FIRST);
-        assert_eq!(b.job(Job::Promote { epoch, above }).await, JobEnd::Done);
+        assert_eq!(
+            b.job(Job::Promote {
+                epoch,
+                above,
+                advance_past: None
+            })
+            .await,
+            JobEnd::Done
+        );
         a.query("CREATE TABLE diverged AS SELECT 1").await;
         let source = b.upstream();
         assert_eq!(a.job(Job::Rewind { source }).await, JobEnd::Done);

@@ -13,6 +13,7 @@ fn promote(above: u32) -> Job {
     Job::Promote {
         epoch: Epoch(0),
         above: Timeline(above),
+        advance_past: None,
     }
 }
 

@@ -176,6 +176,7 @@ fn a_backup_outside_the_leaders_history_is_replaced_by_the_next_method() {
         let promote = Job::Promote {
             epoch: Epoch(1),
             above: Timeline::FIRST,
+            advance_past: None,
         };
         assert_eq!(b.job(promote).await, JobEnd::Done);
         b.query("CREATE TABLE t AS SELECT 5 AS n").await;
@@ -293,6 +294,7 @@ fn wal_is_archived_before_a_rewind_and_restored_for_it() {
         let promote = Job::Promote {
             epoch: Epoch(0),
             above: Timeline::FIRST,
+            advance_past: None,
         };
         assert_eq!(b.job(promote).await, JobEnd::Done);
         let name = "SELECT pg_walfile_name(pg_current_wal_lsn())";

@@ -28,7 +28,15 @@ async fn start(node: &mut Node, follow: Upstream) {
 
 async fn promote(node: &mut Node) {
     let (epoch, above) = (Epoch(0), Timeline::FIRST);
-    assert_eq!(node.job(Job::Promote { epoch, above }).await, JobEnd::Done);
+    assert_eq!(
+        node.job(Job::Promote {
+            epoch,
+            above,
+            advance_past: None
+        })
+        .await,
+        JobEnd::Done
+    );
     node.query(&format!("INSERT INTO {} VALUES (1)", node.name))
         .await;
 }

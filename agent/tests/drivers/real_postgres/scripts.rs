@@ -45,6 +45,7 @@ fn pre_promote_can_refuse_and_a_slow_one_can_be_cancelled() {
             .job(Job::Promote {
                 epoch: Epoch(1),
                 above: Timeline::FIRST,
+                advance_past: None,
             })
             .await;
         assert!(
@@ -61,6 +62,7 @@ fn pre_promote_can_refuse_and_a_slow_one_can_be_cancelled() {
         let id = c.start(Job::Promote {
             epoch: Epoch(1),
             above: Timeline::FIRST,
+            advance_past: None,
         });
         c.phase_of(id, "pre_promote").await;
         let second = c.job(Job::Bootstrap).await;
@@ -203,6 +205,7 @@ fn on_reload_gets_the_role_and_runs_only_after_a_change() {
         let promote = Job::Promote {
             epoch: Epoch(1),
             above: Timeline::FIRST,
+            advance_past: None,
         };
         assert_eq!(b.job(promote).await, JobEnd::Done);
         configure(&b, 10, "");

@@ -9,6 +9,7 @@ fn promote() -> Job {
     Job::Promote {
         epoch: Epoch(0),
         above: Timeline::FIRST,
+        advance_past: None,
     }
 }
 

@@ -1,5 +1,7 @@
 //! Replication slots survive the loss of the primary, and a consumer of a logical slot continues where it was.
 
+mod ahead;
+mod failover;
 mod lasting;
 mod subscription;
 

@@ -188,7 +188,7 @@ async fn with_a_copied_slot(sites: &mut Sites, writer: &Writer) -> Result<()> {
 async fn with_a_failover_slot(sites: &mut Sites, writer: &Writer) -> Result<()> {
     sites
         .cluster
-        .patch(settings("sync_replication_slots")?)
+        .patch(settings("manage_synchronized_standby_slots")?)
         .await?;
     sites.subscribe(block("failover = true")?).await?;
     sites.switchover(writer).await?;
@@ -266,7 +266,8 @@ fn from_version_17_a_hanging_slot_synchronization_worker_is_ended_when_the_sourc
         let leader = cluster.member(settled.leader)?;
         let version: u32 = leader.sql("SHOW server_version_num").await?.parse()?;
         ensure!(version >= 170_000, "this test needs PostgreSQL 17");
-        cluster.patch(settings("sync_replication_slots")?).await?;
+        let on = json!({"hot_standby_feedback": "on", "sync_replication_slots": "on"});
+        cluster.patch(crate::verdicts::parameters(on)).await?;
         // A worker logs in with `primary_conninfo`, and so under its member's name.
         let workers = "FROM pg_stat_activity WHERE backend_type = 'client backend' AND application_name LIKE 'node_'";
         leader

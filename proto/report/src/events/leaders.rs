@@ -163,6 +163,9 @@ impl Log {
         let Some((system, known)) = self.seen.as_ref().map(|it| (it.system, it.timeline)) else {
             return;
         };
+        for event in super::slots::suspected(sources) {
+            self.add(event);
+        }
         let receipts = receipt::all(sources);
         let recent = receipts
             .iter()

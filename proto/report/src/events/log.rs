@@ -36,7 +36,7 @@ pub enum Group {
     Settings,
     /// Members that leave, return or restart.
     Presence,
-    /// Rewinds, clones and crashes.
+    /// Rewinds, clones, crashes, and findings about logical slots.
     Repairs,
     /// Backups and trial restores.
     Backups,

@@ -10,6 +10,7 @@
 
 mod leaders;
 mod log;
+mod slots;
 mod survey;
 #[cfg(test)]
 mod tests;
@@ -70,6 +71,8 @@ pub enum Kind {
     Backup,
     /// A trial restore has ended.
     Trial,
+    /// A logical slot is lost, or its consumer may have changes that a failover has lost.
+    Slot,
     /// A kind of a later version.
     #[serde(other)]
     Other,
@@ -88,7 +91,7 @@ impl Kind {
             Self::Switchover | Self::Restore | Self::Upgrade | Self::Members => Group::Operations,
             Self::Pause | Self::Resume | Self::Settings | Self::Other => Group::Settings,
             Self::Left | Self::Returned | Self::Restart => Group::Presence,
-            Self::Rewind | Self::Clone | Self::Reinit | Self::Crash => Group::Repairs,
+            Self::Rewind | Self::Clone | Self::Reinit | Self::Crash | Self::Slot => Group::Repairs,
             Self::Backup | Self::Trial => Group::Backups,
         }
     }

@@ -77,6 +77,7 @@ impl Log {
         if procedure.is_none_or(|procedure| !procedure.stage.parks()) {
             events.extend(seen.members(survey));
         }
+        events.extend(super::slots::recorded(survey.view, survey.now));
         for event in events.into_iter().chain(backups(survey.snapshot)) {
             self.add(event);
         }

@@ -218,7 +218,7 @@ fn slots(facts: &Facts, leader: &MemberName, name: &MemberName) -> Option<Vec<Di
     let difference = |slot: Slot| {
         let advice = match (slot.failover, slot.belongs_to(Owner::Cluster)) {
             (true, _) => String::from(
-                "check sync_replication_slots and hot_standby_feedback, and see PostgreSQL's log there",
+                "see PostgreSQL's log there. It completes a copy only after the consumer has advanced, and makes none with replicatefrom, or if you have switched off sync_replication_slots or hot_standby_feedback",
             ),
             (false, true) => format!(
                 "see the agent's log there. The last synchronous standby takes its copy only with `gardenctl restart CLUSTER {name}`. Patroni and version 0.5.0 copy only what is in slots"

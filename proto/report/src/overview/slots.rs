@@ -1,9 +1,12 @@
-//! How to get rid of a replication slot. The agents create their own slots again after a drop in SQL.
+//! How to get rid of a replication slot, and which consumers may have changes that a failover has lost.
 
+use crate::lost::Tail;
 use proto::config::ClusterConfig;
+use proto::core::judge::slots::fork_after;
 use proto::dcs::ClusterView;
 
-/// What makes this slot release its WAL and its old rows for good, as a clause.
+/// What makes this slot release its WAL and its old rows for good, as a clause. The agents create their own slots again
+/// after a drop in SQL.
 pub fn release(scope: &str, view: &ClusterView, config: &ClusterConfig, slot: &str) -> String {
     let member = view.members.keys().find(|name| name.slot_name() == slot);
     let is_declared = config.slots.iter().any(|(name, _)| name == slot);
@@ -25,4 +28,36 @@ pub fn release(scope: &str, view: &ClusterView, config: &ClusterConfig, slot: &s
         }
         _ => format!("start its consumer, or run SELECT pg_drop_replication_slot('{slot}') there"),
     }
+}
+
+/// A slot whose consumer has not shown its position after a failover that has discarded commits.
+#[derive(Clone, Copy, Debug)]
+pub struct Suspect<'a> {
+    /// The slot's name.
+    pub slot: &'a str,
+    /// The discarded WAL.
+    pub tail: &'a Tail,
+}
+
+impl Suspect<'_> {
+    /// The finding and the way on.
+    pub fn text(self) -> String {
+        format!(
+            "the consumer of the logical slot {} may have received commits that {} has discarded after {}: see `gardenctl lost`",
+            self.slot, self.tail.member, self.tail.fork
+        )
+    }
+}
+
+/// The slots whose consumers may have read some of this discarded WAL.
+pub fn suspects<'a>(view: &'a ClusterView, tails: &[&'a Tail]) -> Vec<Suspect<'a>> {
+    let records = view.status.logical_slots.iter().flatten();
+    let suspects = records.filter_map(|(slot, record)| {
+        let timeline = record.unchecked?.timeline;
+        let fork = fork_after(view, timeline)?;
+        let is_lost = |tail: &&&Tail| tail.fork == fork && tail.may_hold_commits();
+        let tail = tails.iter().find(is_lost)?;
+        Some(Suspect { slot, tail })
+    });
+    suspects.collect()
 }

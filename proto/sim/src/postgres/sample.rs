@@ -32,6 +32,7 @@ impl World {
         LocalPostgres {
             last_reinit: node.last_reinit,
             unguarded: node.pg.unguarded && matches!(process, Process::Alive { .. }),
+            awaits_advance: false,
             history_unknown: there
                 && node.wal_unreadable > 0
                 && !self.has(Mutation::TimelineGuessed),

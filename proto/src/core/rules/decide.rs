@@ -157,7 +157,7 @@ fn published(cx: &mut Context, goal: LeaseGoal) -> Standing {
         leader_until: standing::leader_until(cx),
         lease_until: cx.tenure().map(|tenure| tenure.deadline),
         writable: standing::writable(cx),
-        unready: cx.unready.clone(),
+        unready: cx.unready.clone().or_else(|| promotion::unready(cx)),
         failsafe_active: standing::failsafe_active(cx),
         epoch: epochs::highest_epoch(cx),
         leaders_timeline: standing::leaders_timeline(cx),

@@ -137,6 +137,10 @@ pub enum Job {
         /// The new timeline must be higher than this number, because all numbers up to it are taken
         /// ([`crate::core::judge::history::claim`]).
         above: Timeline,
+        /// Before clients may write, the WAL must be advanced well past the fork and past this position, up to which the
+        /// old leader is known to have written ([`crate::core::judge::slots::advance_past`]).
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        advance_past: Option<Lsn>,
     },
     /// Stop fast and start again in the same role.
     Restart {

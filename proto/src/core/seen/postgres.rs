@@ -283,6 +283,10 @@ pub struct SlotRow {
     /// The slot is dropped when its session ends.
     #[serde(default)]
     pub temporary: bool,
+    /// The position at which the connected consumer of a logical slot has asked to start. `None` if it has named none,
+    /// or that is unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requested_lsn: Option<Lsn>,
 }
 
 /// `pg_controldata`, as far as rules read it.
@@ -417,6 +421,9 @@ pub struct LocalPostgres {
     /// The guardian has refused to supervise this postmaster, so its deadline would not stop it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unguarded: bool,
+    /// Transactions are read-only until the WAL has been advanced after a promotion.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_advance: bool,
 }
 
 impl LocalPostgres {

@@ -181,7 +181,7 @@ impl StatusRecord {
             confirmed: map.get("garden_confirmed").and_then(WalPoint::parse),
             slots,
             retain_slots,
-            logical_slots: (map.get("garden_logical_slots")).and_then(LogicalSlotRecord::parse_all),
+            logical_slots: LogicalSlotRecord::parse_all(&map),
         })
     }
 
@@ -204,7 +204,7 @@ impl StatusRecord {
             map.insert("retain_slots".into(), json!(names));
         }
         if let Some(slots) = &self.logical_slots {
-            map.insert("garden_logical_slots".into(), json!(slots));
+            LogicalSlotRecord::write_all(slots, &mut map);
         }
         Value::Object(map).to_string()
     }

@@ -3,16 +3,21 @@
 use super::super::Patient;
 use super::super::notes::Notes;
 use crate::access::cluster::Cluster;
-use garden_report::overview::slots::release;
+use garden_report::overview::slots::{release, suspects};
 use garden_report::rest::member::Slot;
 use proto::core::judge::slots::Owner;
 use proto::ids::MemberName;
+use proto::time::WallTime;
 use proto::wal::megabytes;
 
 const CHECK: &str = "replication slots";
 
 /// An inactive slot is reported if it retains more WAL than this, the default of `max_wal_size`.
 const SLOT_BYTES_MAX: u64 = 1 << 30;
+
+/// For how long a consumer that was ahead is a failure, and until when a warning, in milliseconds. The agents cannot see
+/// that its data has been repaired.
+const AHEAD_MS: (i64, i64) = (86_400_000, 7 * 86_400_000);
 
 /// Checks the slots of all members.
 pub fn slots(patient: &Patient<'_>, notes: &mut Notes) {
@@ -32,19 +37,39 @@ pub fn slots(patient: &Patient<'_>, notes: &mut Notes) {
         let leads = patient.cluster.leader() == Some(member);
         for slot in slots {
             retained_wal(patient.cluster, member, slot, notes);
-            if slot.logical && !leads && slot.is_usable() && is_lost(&slot.name) {
+            if slot.logical && !slot.failover && !leads && slot.is_usable() && is_lost(&slot.name) {
                 last_copy(member, slot, notes);
             } else if slot.belongs_to(Owner::Unknown) && !is_lost(&slot.name) {
                 unknown(member, slot, leads, notes);
             }
         }
     }
+    consumers(patient, notes);
     without_effect(patient, notes);
     notes.else_pass(
         CHECK,
         received.evidence,
         "no inactive slot retains much WAL",
     );
+}
+
+/// Reports the consumers that have, or may have, changes that a failover has lost.
+fn consumers(patient: &Patient<'_>, notes: &mut Notes) {
+    let view = &patient.cluster.view;
+    let now = WallTime(jiff::Timestamp::now().as_millisecond());
+    for (name, record) in view.status.logical_slots.iter().flatten() {
+        let Some(ahead) = record.ahead else { continue };
+        match ahead.found.map_or(0, |at| at.millis_until(now)) {
+            age if age < AHEAD_MS.0 => notes.fail(CHECK, ahead.text(name)),
+            age if age < AHEAD_MS.1 => notes.warn(CHECK, ahead.text(name)),
+            _ => {}
+        }
+    }
+    let reports = patient.reports().members.into_values();
+    let tails = Vec::from_iter(reports.flat_map(|report| report.lost.iter().flatten()));
+    for suspect in suspects(view, &tails) {
+        notes.warn(CHECK, suspect.text());
+    }
 }
 
 fn retained_wal(cluster: &Cluster, member: &MemberName, slot: &Slot, notes: &mut Notes) {

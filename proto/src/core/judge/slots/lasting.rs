@@ -1,11 +1,12 @@
 //! Logical slots that outlast a change of leader: the declared ones, and all others on the leader that neither
-//! `ignore_slots` nor PostgreSQL claims. The leader lists them in `/status`, where an entry outlives a lost slot.
+//! `ignore_slots` nor PostgreSQL claims. The leader lists them in `/status`, where an entry outlives a lost slot. It also
+//! lists the failover slots, which PostgreSQL copies.
 //!
 //! The worst cases: a forgotten slot retains WAL and catalog rows on every member instead of one, and the consumer of a
 //! lost slot waits for an administrator. A slot that is lost within a second of its creation is not reported.
 
 use super::owner::{is_ignored, is_postgresqls};
-use super::{SlotInput, SlotKind, Use, WantedSlot, WantedSlots};
+use super::{SlotInput, SlotKind, Use, WantedSlot, WantedSlots, ahead};
 use crate::config::{ClusterConfig, PermanentSlot, Tags};
 use crate::core::judge::cascade;
 use crate::core::seen::{SlotRow, SqlSample};
@@ -18,11 +19,11 @@ use crate::wal::Lsn;
 /// No more dropped slots than this stay in `/status`. A copy of another one is dropped like any unknown slot.
 const DROPPED_MAX: usize = 64;
 
-fn records(view: &ClusterView) -> impl Iterator<Item = (&String, &LogicalSlotRecord)> {
+pub(super) fn records(view: &ClusterView) -> impl Iterator<Item = (&String, &LogicalSlotRecord)> {
     view.status.logical_slots.iter().flatten()
 }
 
-fn record<'a>(view: &'a ClusterView, name: &str) -> Option<&'a LogicalSlotRecord> {
+pub(super) fn record<'a>(view: &'a ClusterView, name: &str) -> Option<&'a LogicalSlotRecord> {
     view.status.logical_slots.as_ref()?.get(name)
 }
 
@@ -48,12 +49,19 @@ fn row_of(name: &str, database: &str, plugin: &str) -> SlotRow {
     }
 }
 
+fn row_of_record(name: &str, record: &LogicalSlotRecord) -> SlotRow {
+    SlotRow {
+        failover: record.failover,
+        ..row_of(name, &record.database, &record.plugin)
+    }
+}
+
 fn is_same(one: &SlotRow, other: &SlotRow) -> bool {
     (&one.name, &one.database, &one.plugin) == (&other.name, &other.database, &other.plugin)
 }
 
 /// Whether a consumer could continue with this slot. One that is still being created has no position.
-fn is_usable(row: &SlotRow) -> bool {
+pub(super) fn is_usable(row: &SlotRow) -> bool {
     row.logical && !row.temporary && !row.lost && row.confirmed_flush_lsn.some().is_some()
 }
 
@@ -69,6 +77,11 @@ pub(super) fn is_adoptable(view: &ClusterView, config: &ClusterConfig, row: &Slo
         && !is_ignored(config, row)
         && !is_declared(config, &row.name)
         && !view.members.keys().any(|name| name.slot_name() == row.name)
+}
+
+/// Whether this is a failover slot that the standbys are to have.
+fn is_for_failover(config: &ClusterConfig, row: &SlotRow) -> bool {
+    row.failover && config.use_slots && config.standby_cluster.is_none() && !is_ignored(config, row)
 }
 
 /// Whether the operator has removed this slot from `slots`, which drops it unless its consumer is connected.
@@ -94,7 +107,7 @@ pub fn adopted(
         return Vec::new();
     }
     let listed = records(view).filter(|(name, record)| {
-        let row = row_of(name, &record.database, &record.plugin);
+        let row = row_of_record(name, record);
         record.fate != SlotFate::Dropped && is_adoptable(view, config, &row)
     });
     let as_declared = |(name, record): (&String, &LogicalSlotRecord)| {
@@ -117,7 +130,7 @@ pub(super) fn want(input: &SlotInput<'_>, wanted: &mut WantedSlots) {
             .filter(|(_, record)| record.fate == SlotFate::Kept && input.can_decode(input.me))
             .map(|(name, record)| SlotRow {
                 confirmed_flush_lsn: record.confirmed,
-                ..row_of(name, &record.database, &record.plugin)
+                ..row_of_record(name, record)
             })
             .collect()
     };
@@ -157,13 +170,14 @@ pub(super) fn is_managed(input: &SlotInput<'_>, row: &SlotRow) -> bool {
     is_adoptable(input.view, input.config, row) && (input.leads() || is_copy())
 }
 
-/// Whether this is a standby's copy of a slot that the leader has dropped, or that is ignored now.
+/// Whether this is a standby's copy of a slot that the leader has dropped, or that is ignored now. The copy of
+/// what has become a failover slot would keep PostgreSQL from synchronizing it.
 pub(super) fn is_dropped_copy(input: &SlotInput<'_>, row: &SlotRow) -> bool {
     let is_copy = |record: &LogicalSlotRecord| {
         let was_ours = record.holder.as_ref().is_some_and(|(m, _)| m == input.me);
-        record.fate == SlotFate::Dropped
-            && !was_ours
-            && is_same(row, &row_of(&row.name, &record.database, &record.plugin))
+        let is_replaced = record.failover && record.fate == SlotFate::Kept;
+        (is_replaced || (record.fate == SlotFate::Dropped && !was_ours))
+            && is_same(row, &row_of_record(&row.name, record))
     };
     let follows = input.view.leader.is_some() && !input.leads();
     follows && !is_postgresqls(row) && record(input.view, &row.name).is_some_and(is_copy)
@@ -227,6 +241,9 @@ pub fn status_records(input: &SlotInput<'_>) -> Option<LogicalSlotRecords> {
                 confirmed: Lsn(*position),
                 declared: true,
                 holder: None,
+                failover: false,
+                unchecked: None,
+                ahead: None,
             };
             next.insert(row.name, record);
         }
@@ -241,9 +258,10 @@ fn of_own_slot(input: &SlotInput<'_>, row: &SlotRow) -> Option<LogicalSlotRecord
         return None;
     }
     let is_declared = declared(config).any(|slot| is_same(&slot, row));
-    if !is_declared && !is_adoptable(view, config, row) {
+    if !is_declared && !is_adoptable(view, config, row) && !is_for_failover(config, row) {
         return None;
     }
+    let (unchecked, ahead) = ahead::check(input, row);
     Some(LogicalSlotRecord {
         database: row.database.clone()?,
         plugin: row.plugin.clone()?,
@@ -254,6 +272,9 @@ fn of_own_slot(input: &SlotInput<'_>, row: &SlotRow) -> Option<LogicalSlotRecord
         confirmed: row.confirmed_flush_lsn,
         declared: is_declared || is_given_up(view, row),
         holder: input.sample.timeline.map(|on| (input.me.clone(), on)),
+        failover: row.failover,
+        unchecked,
+        ahead,
     })
 }
 
@@ -264,7 +285,7 @@ fn without_slot(
     record: &LogicalSlotRecord,
 ) -> LogicalSlotRecord {
     let SlotInput { view, config, .. } = *input;
-    let row = row_of(name, &record.database, &record.plugin);
+    let row = row_of_record(name, record);
     let is_declared = declared(config).any(|slot| is_same(&slot, &row));
     let was_here = (record.holder.as_ref())
         .is_some_and(|(member, on)| member == input.me && Some(*on) == input.sample.timeline);
@@ -274,14 +295,16 @@ fn without_slot(
         .iter()
         .any(|own| own.failover && is_same(own, &row));
     // The configuration still asks for a declared slot, so its consumer may return even after a drop by hand.
-    let is_needed =
-        is_declared || (!record.declared && !was_here && is_adoptable(view, config, &row));
+    let is_kept = is_adoptable(view, config, &row) || is_for_failover(config, &row);
+    let is_needed = is_declared || (!record.declared && !was_here && is_kept);
     LogicalSlotRecord {
         fate: match is_needed && !is_synchronized && record.fate != SlotFate::Dropped {
             true => SlotFate::Missing,
             false => SlotFate::Dropped,
         },
         declared: is_declared,
+        unchecked: None,
+        ahead: None,
         ..record.clone()
     }
 }
@@ -338,12 +361,12 @@ pub fn lost_with(
             .collect(),
         None => records(view)
             .filter(|(_, record)| record.fate == SlotFate::Kept)
-            .map(|(name, record)| row_of(name, &record.database, &record.plugin))
+            .map(|(name, record)| row_of_record(name, record))
             .collect(),
     };
     let is_lost = |row: &SlotRow| {
-        let is_copied_by_all = declared(config).any(|slot| is_same(&slot, row))
-            || (row.failover && !is_ignored(config, row));
+        let is_copied_by_all =
+            declared(config).any(|slot| is_same(&slot, row)) || is_for_failover(config, row);
         let is_adopted = is_adoptable(view, config, row);
         match &candidate.logical_slots {
             Some(copies) => (is_adopted || is_copied_by_all) && !copies.contains(&row.name),

@@ -5,6 +5,7 @@
 //! that the others need. Slots that are unused on this member are advanced to the positions that
 //! the leader publishes.
 
+mod ahead;
 mod lasting;
 mod owner;
 mod plan;
@@ -13,12 +14,13 @@ mod status;
 mod synchronized;
 mod unknown;
 
+pub use ahead::{advance_past, clean_end, complete_records, fork_after};
 pub use lasting::{adopted, copies, lost_with, status_records};
 pub use owner::{Owner, owner};
 pub use plan::{SlotPlan, plan, to_copy};
 pub use restart::{Absence, absence};
 pub use status::{failsafe_slots, has_unpublished, status_slots};
-pub use synchronized::synchronized_standby_slots;
+pub use synchronized::{synchronized_standby_slots, synchronizes};
 pub use unknown::Review;
 
 use super::cascade;

@@ -1,12 +1,34 @@
-//! `synchronized_standby_slots` (PostgreSQL 17 and later): a failover slot gives its consumer a change only when all listed
-//! standbys have received it.
+//! The settings for failover slots (PostgreSQL 17 and later). With `sync_replication_slots` a standby keeps copies of them.
+//! With `synchronized_standby_slots` such a slot gives its consumer a change only when all listed standbys have received it.
 
-use crate::config::Tags;
+use super::lasting;
+use crate::config::{ClusterConfig, Tags};
 use crate::core::judge::cascade;
 use crate::core::seen::SqlSample;
-use crate::dcs::{ClusterView, MemberRecord};
+use crate::dcs::{ClusterView, MemberRecord, SlotFate};
 use crate::ids::MemberName;
 use std::collections::BTreeSet;
+
+/// Whether this member is to synchronize the leader's failover slots when it is a standby. There is no `sample` of a
+/// stopped server.
+///
+/// Only the synchronization can advance or drop a copy, so it stays on for as long as there is one. For the same reason
+/// a member with `replicatefrom` never begins: PostgreSQL cannot synchronize from a standby.
+pub fn synchronizes(
+    view: &ClusterView,
+    config: &ClusterConfig,
+    tags: &Tags,
+    sample: Option<&SqlSample>,
+) -> bool {
+    // Early releases of PostgreSQL 17 shut down if the setting is on while they run with too low a `wal_level`.
+    let is_outdated = sample.is_some_and(|it| it.pending_restart.contains_key("wal_level"));
+    let has_copy = sample.is_some_and(|it| it.slots.iter().any(|row| row.synced));
+    let is_listed = lasting::records(view).any(|(_, it)| it.failover && it.fate == SlotFate::Kept);
+    let may_begin = !tags.never_leads() && !tags.nostream() && tags.replicatefrom().is_none();
+    // In a standby cluster, the list is left from its time as a primary cluster.
+    let is_wanted = is_listed && config.standby_cluster.is_none();
+    config.use_slots && (has_copy || (is_wanted && may_begin && !is_outdated))
+}
 
 /// The slots of all members that may be promoted after `me`, sorted. PostgreSQL has no quorum for
 /// this setting, so all of them are listed in every synchronous mode.

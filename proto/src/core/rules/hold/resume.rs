@@ -165,6 +165,7 @@ fn serves_clients(cx: &Context) -> bool {
     standing::leader_until(cx).is_some()
         && cx.is_primary()
         && cx.unready.is_none()
+        && !cx.seen.postgres.awaits_advance
         && !cx
             .seen
             .job

@@ -298,7 +298,7 @@ fn status(cx: &mut Context, sample: &SqlSample) {
         confirmed,
         slots: slots::status_slots(&cx.slot_input(view, sample)),
         retain_slots,
-        logical_slots: slots::status_records(&cx.slot_input(view, sample)),
+        logical_slots: own_slots::records(cx, view, sample),
     };
     if wanted != view.status {
         own_slots::log_gaps(cx, &view.status, &wanted);

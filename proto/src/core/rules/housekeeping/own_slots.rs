@@ -4,8 +4,8 @@ use crate::core::decision::{Action, LogLevel};
 use crate::core::judge::slots;
 use crate::core::judge::slots::SlotPlan;
 use crate::core::rules::context::Context;
-use crate::core::seen::Task;
-use crate::dcs::StatusRecord;
+use crate::core::seen::{SqlSample, Task};
+use crate::dcs::{ClusterView, LogicalSlotRecords, StatusRecord};
 use std::time::Duration;
 
 pub fn look_after(cx: &mut Context) {
@@ -68,13 +68,25 @@ pub fn move_without_etcd(cx: &mut Context) {
     order_slots(cx, moves);
 }
 
-/// Logs the logical slots that the `next` `/status` is the first to call lost.
+/// The logical slots for the next `/status`.
+pub fn records(cx: &Context, view: &ClusterView, sample: &SqlSample) -> Option<LogicalSlotRecords> {
+    let mut records = slots::status_records(&cx.slot_input(view, sample))?;
+    let clean_end = cx.memory.candidacy.clean_end();
+    slots::complete_records(&mut records, view, clean_end, cx.seen.wall);
+    Some(records)
+}
+
+/// Logs the lost slots and the consumers that are ahead, if the `next` `/status` is the first to have them.
 pub fn log_gaps(cx: &mut Context, before: &StatusRecord, next: &StatusRecord) {
     for (name, record) in next.logical_slots.iter().flatten() {
         let known = before.logical_slots.as_ref().and_then(|all| all.get(name));
         let is_new = known.is_none_or(|known| known.fate != record.fate);
         if let Some(gap) = record.gap(name).filter(|_| is_new) {
             cx.log(LogLevel::Error, gap);
+        }
+        let is_new = known.is_none_or(|known| known.ahead != record.ahead);
+        if let Some(ahead) = record.ahead.filter(|_| is_new) {
+            cx.log(LogLevel::Error, ahead.text(name));
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::ids::MemberName;
 use crate::time::MonoTime;
-use crate::wal::Lsn;
+use crate::wal::{Lsn, Timeline};
 use serde::{Deserialize, Serialize};
 
 /// The progress of a promotion.
@@ -54,6 +54,8 @@ pub struct Candidacy {
     listed_at: Option<MonoTime>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     passed_over: Vec<MemberName>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    clean_end: Option<(Timeline, Lsn)>,
 }
 
 impl Candidacy {
@@ -88,6 +90,16 @@ impl Candidacy {
     /// Sets [`Self::passed_over`].
     pub fn pass_over(&mut self, names: Vec<MemberName>) {
         self.passed_over = names;
+    }
+
+    /// Where the previous leader's WAL ends, if it had shut down cleanly when we last claimed the lock.
+    pub fn clean_end(&self) -> Option<(Timeline, Lsn)> {
+        self.clean_end
+    }
+
+    /// Sets [`Self::clean_end`].
+    pub fn note_clean_end(&mut self, end: Option<(Timeline, Lsn)>) {
+        self.clean_end = end;
     }
 
     /// Counts a promotion that has ended.

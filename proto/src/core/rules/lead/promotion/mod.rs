@@ -3,7 +3,7 @@
 use crate::config::SyncMode;
 use crate::core::judge::quorum;
 use crate::core::judge::tenure::{Lock, Tenure};
-use crate::core::judge::{history, lag, sync, transactions};
+use crate::core::judge::{history, lag, slots, sync, transactions};
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
 use crate::core::rules::steps::{configure, fence, heirs, peers, release, upstream};
@@ -137,11 +137,21 @@ pub fn promote(cx: &mut Context, tenure: Tenure) -> Reason {
         return Reason::ArmFirst;
     }
     cx.probe(Duration::from_millis(20));
+    let clean_end = cx.memory.candidacy.clean_end();
+    let seen = cx.view().zip(cx.sample());
     cx.start(Job::Promote {
         epoch: tenure.epoch,
         above,
+        advance_past: seen.and_then(|(view, sample)| slots::advance_past(view, sample, clean_end)),
     });
     Reason::Promote
+}
+
+/// Why the health checks fail although the promotion has ended. A client may override the read-only default, so it must
+/// not be routed here yet.
+pub fn unready(cx: &Context) -> Option<String> {
+    (cx.seen.postgres.awaits_advance && cx.is_primary())
+        .then(|| "the WAL is being advanced for the consumers of logical slots".to_owned())
 }
 
 /// The highest timeline known to be in use anywhere. A manual promotion does not reserve its number, and two timelines

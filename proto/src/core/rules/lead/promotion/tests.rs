@@ -68,6 +68,7 @@ fn promoting(mut scene: Fixture) -> Fixture {
         job: Job::Promote {
             epoch: crate::ids::Epoch(0),
             above: Timeline(1),
+            advance_past: None,
         },
         started: NOW - Duration::from_secs(60),
         phase: "promoting, and waits".into(),
@@ -180,5 +181,37 @@ fn a_promotion_waits_until_its_copy_of_the_sync_key_is_certain() {
     without_watch.seen.dcs.watching_since = None;
     for scene in [writes_again, without_watch] {
         assert_eq!(scene.decide().0.reason.rule(), "prepare-promotion");
+    }
+}
+
+#[test]
+fn the_wal_is_advanced_only_with_a_logical_slot_and_without_the_old_leaders_end() {
+    let end = |timeline, lsn| Some((Timeline(timeline), Lsn(lsn)));
+    for (has_slot, optime, clean_end, past) in [
+        (false, 100, None, None),
+        (true, 90, None, Some(100)),
+        (true, 700, None, Some(700)),
+        (true, 100, end(1, 100), None),
+        (true, 700, end(1, 700), Some(700)),
+        (true, 100, end(2, 100), Some(100)),
+    ] {
+        let mut view = ClusterView::default();
+        view.status.optime = Some(Lsn(optime));
+        let slot = crate::core::seen::SlotRow {
+            logical: has_slot,
+            confirmed_flush_lsn: Lsn(80),
+            ..Default::default()
+        };
+        let sample = crate::core::seen::SqlSample {
+            in_recovery: true,
+            timeline: Some(Timeline(1)),
+            replay_lsn: Lsn(100),
+            slots: vec![slot],
+            ..Default::default()
+        };
+        assert_eq!(
+            slots::advance_past(&view, &sample, clean_end),
+            past.map(Lsn)
+        );
     }
 }

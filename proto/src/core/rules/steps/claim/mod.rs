@@ -13,7 +13,7 @@ use crate::config::SyncMode;
 use crate::core::decision::LogLevel;
 use crate::core::judge::election::Proof;
 use crate::core::judge::tenure::Lock;
-use crate::core::judge::{confirmed, lag, sync, transactions};
+use crate::core::judge::{confirmed, lag, slots, sync, transactions};
 use crate::core::reason::Reason;
 use crate::core::rules::context::Context;
 use crate::core::seen::{Session, Task};
@@ -116,6 +116,8 @@ impl Admitted {
             && cx.write(Task::Lock, txn)
         {
             heirs::note_claim(cx, view);
+            let end = slots::clean_end(view, &cx.settings.cluster);
+            cx.memory.candidacy.note_clean_end(end);
             if let Some(point) = gives_up {
                 let text = format!(
                     "taking over as requested, although commits were confirmed up to {point}: those that this member lacks are lost"
