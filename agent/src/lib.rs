@@ -30,6 +30,7 @@ pub mod rest;
 mod alarm;
 mod checkup;
 pub mod cli;
+mod damage;
 mod events;
 pub mod fuzz_entry;
 pub mod hangup;

@@ -58,6 +58,7 @@ changed_table=(
     'agent/src/backup/copy/* agent/src/backup/recovery/* | package:garden-agent clusters:backups::copies clusters:backups::recovery clusters:backups::service clusters:procedures long:backups long:procedures'
     'agent/src/backup/* | package:garden-agent offline:stored clusters:backups::repository clusters:backups::service clusters:backups::reports long:backups'
     'agent/src/procedure/* | package:garden-agent offline:stored clusters:procedures long:procedures'
+    'agent/src/damage/* | package:garden-agent clusters:doctor long:clusters'
     'agent/src/lease/* | package:garden-agent drivers:real_etcd clusters:etcd_outage long:guarantees'
     'agent/src/rest/* agent/templates/* | package:garden-agent offline drivers:haproxy clusters:routing long:openapi long:patroni long:pages'
     'agent/src/preflight/* agent/src/checkup/* | package:garden-agent clusters:doctor clusters:verdicts::starts clusters:verdicts::settings long:clusters long:monitoring'

@@ -26,7 +26,7 @@ const COMMIT_LIMIT: Duration = Duration::from_secs(2);
 const READ_LIMIT: Duration = Duration::from_secs(2);
 
 /// The response to a reinitialization that has ended during its checks.
-const CANCELLED: &str = "reinitialize was cancelled by a change of leader, a shutdown or another request; nothing was removed";
+const CANCELLED: &str = "reinitialize was cancelled by a change of leader, a checksum failure of the leader, a shutdown or another request; nothing was removed";
 
 impl Member {
     pub(super) fn act(&mut self, decision: Decision) {

@@ -151,6 +151,7 @@ impl Member {
         self.observation.requests.reinitialize = Some(RequestedReinit {
             id: self.next_request,
             from_leader: body.from_leader,
+            skip_source_check: body.skip_source_check,
         });
         if body.skip_source_check {
             self.postgres.skip_source_check(self.next_request);

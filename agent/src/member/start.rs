@@ -191,7 +191,7 @@ async fn take_part(
     }
 }
 
-/// Starts the REST API, and the care of the WAL archive and the backups, which need the same view of the member.
+/// Starts the REST API, and the care of the WAL archive, the backups and the data pages, which need the same view of the member.
 fn serve(
     member: &Member,
     requests: mpsc::Sender<RestRequest>,
@@ -204,6 +204,11 @@ fn serve(
     );
     let state = member.rest_state(requests, backup);
     tokio::spawn(crate::backup::archive::keep_whole(
+        state.postgres.clone(),
+        state.peers.clone(),
+        state.published.clone(),
+    ));
+    tokio::spawn(crate::damage::watch(
         state.postgres.clone(),
         state.peers.clone(),
         state.published.clone(),
@@ -307,7 +312,7 @@ fn assemble(parts: Parts) -> (Member, Channels) {
     let (cluster, cluster_reader) = watch::channel(Arc::new(settings.cluster.clone()));
     let started_with = Arc::new(config);
     let (config, config_reader) = watch::channel(Arc::clone(&started_with));
-    let context = PgContext::new(config_reader, cluster_reader);
+    let context = crate::damage::recall(PgContext::new(config_reader, cluster_reader));
     let (postgres, postgres_events) = Postgres::spawn(context.clone(), parts.guardian.clone());
     postgres.limit_restore_command();
     postgres.has_settings(settings.conf_generation);

@@ -170,6 +170,7 @@ impl Driver {
                 "job ended"
             );
             ctx.failure.note(&job, &end, cause);
+            ctx.damage.note_job(&job, &end);
             progress.job_ended(&job, &end);
             let at = clock::now();
             pace.fresh().await;

@@ -4,6 +4,7 @@
 //! its systemd unit. Nothing is changed.
 
 mod archive;
+mod damage;
 mod doors;
 mod files;
 mod hazards;
@@ -28,14 +29,20 @@ const LIMIT: Duration = Duration::from_secs(5);
 /// Runs all checks.
 pub async fn problems(ctx: &PgContext, view: &ClusterView) -> Vec<Problem> {
     let on_disk = ctx.clone();
-    let (archive, hazards, files, rewind, libraries, trust, wraparound) = tokio::join!(
+    let deadline = tokio::time::Instant::now() + LIMIT;
+    let pages = async {
+        let counters = checked("checksum failures", damage::read_counters(ctx)).await;
+        (counters, damage::problem(ctx, deadline).await)
+    };
+    let (archive, hazards, files, rewind, libraries, trust, wraparound, (counters, pages)) = tokio::join!(
         checked("restore_command", archive::problem(ctx)),
         checked("settings and rights", hazards::problems(ctx)),
         disk::on_disk(move || files::problems(&on_disk)),
         checked("what pg_rewind needs", rewind::problems(ctx)),
         checked("shared_preload_libraries", missing_libraries(ctx)),
         checked("pg_hba.conf", doors::unnamed_trust(ctx)),
-        checked("transaction IDs", wraparound::problem(ctx, view))
+        checked("transaction IDs", wraparound::problem(ctx, view)),
+        pages
     );
     let mut found = files.unwrap_or_else(|| {
         let text = "files were not checked, because the disk does not respond";
@@ -46,7 +53,10 @@ pub async fn problems(ctx: &PgContext, view: &ClusterView) -> Vec<Problem> {
     found.extend(warnings.map(|text| Problem::new(Topic::Setting, text)));
     found.extend(previous_configuration(ctx).await);
     found.extend(doors::of_configuration(&config));
-    let results = [hazards, archive, rewind, libraries, trust, wraparound];
+    found.extend(pages);
+    let results = [
+        hazards, archive, rewind, libraries, trust, wraparound, counters,
+    ];
     let silent = Vec::from_iter(results.iter().filter_map(|one| one.as_ref().err().copied()));
     if !silent.is_empty() {
         let text = format!(

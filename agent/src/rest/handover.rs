@@ -110,6 +110,8 @@ async fn carry_out(
     config: &ClusterConfig,
 ) -> Result<Reply, Reply> {
     if request.scheduled_at.is_none() {
+        // Before the other checks, because a damaged standby also ceases to be synchronous.
+        request.damage(view).map_or(Ok(()), Err)?;
         let candidates = request.candidates(view, config)?;
         let cluster = ClusterIdentity::of(&shared.published().settings.scope, Some(view));
         let peers = &shared.state.peers;

@@ -195,6 +195,12 @@ pub(super) async fn checkpoint(State(shared): State<Arc<Shared>>) -> Answer {
     .await
 }
 
+/// `POST /garden/scan`.
+pub(super) async fn scan(State(shared): State<Arc<Shared>>) -> Answer {
+    shared.state.postgres.damage.note_failed_clone();
+    Answer::text(202, "the pages are scanned")
+}
+
 /// `POST /garden/analyze`.
 pub(super) async fn analyze(State(shared): State<Arc<Shared>>) -> Answer {
     in_turn(&shared, "ANALYZE", upkeep::analyze(&shared.state.postgres)).await

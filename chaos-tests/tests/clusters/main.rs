@@ -8,6 +8,7 @@ mod bootstrap;
 mod calm;
 mod configuration;
 mod crash_restart;
+mod damage;
 mod defaults;
 mod disks;
 mod doctor;

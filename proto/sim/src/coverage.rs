@@ -106,6 +106,10 @@ const MARKS: &[(&str, &str)] = &[
         "operator-follows-advice",
         "a person restored writes as gardenctl explain advises",
     ),
+    ("page-damaged", "a page was damaged"),
+    ("damage-confirmed", "an agent confirmed a damaged page"),
+    ("clone-meets-damage", "a base backup met a damaged page"),
+    ("table-rewritten", "a damaged table was rewritten"),
     ("job-failed", "a job failed"),
     ("operator-copies-anew", "a person had a member copied anew"),
 ];

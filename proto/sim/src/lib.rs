@@ -23,6 +23,7 @@ pub mod bare;
 pub mod checks;
 pub mod clock;
 pub mod coverage;
+pub mod damage;
 mod defaults;
 pub mod defects;
 pub mod effort;

@@ -202,7 +202,11 @@ impl World {
         let agent = self.agent(n);
         // With `force`: the running job is cancelled.
         let running = agent.o.job.as_ref().map(|running| running.id);
-        agent.o.requests.reinitialize = Some(RequestedReinit { id, from_leader });
+        agent.o.requests.reinitialize = Some(RequestedReinit {
+            id,
+            from_leader,
+            skip_source_check: false,
+        });
         if let Some(running) = running {
             self.cancel_job(n, running);
         }
@@ -213,6 +217,7 @@ impl World {
     /// automatically, and those with the data of a cluster that lost the bootstrap race. A member that reports
     /// divergence is repaired at once; one that merely does not stream is noticed `later`.
     pub fn operator_copies_anew(&mut self, later: bool) {
+        self.operator_repairs_the_leader();
         for n in 0..self.nodes.len() {
             if later {
                 self.empty_a_stranger(n);

@@ -14,9 +14,11 @@ pub fn decide(o: &Observation, m: &Memory, s: &Settings) -> (Decision, Memory) {
     s.cluster.unset = Default::default();
     s.cluster.failsafe_mode.get_or_insert(false);
     (o.postgres.wal_epoch, o.postgres.led) = (Epoch(0), None);
+    o.postgres.damaged = false;
     if let Some(view) = o.dcs.view.as_mut() {
         (view.record, view.record_garbled) = (None, false);
         view.fences.clear();
+        (view.members.values_mut()).for_each(|member| member.record.damaged = false);
         view.status.confirmed = None;
         // The core would write its key again and again if the capabilities were missing there.
         if let Some(own) = view.members.get_mut(&s.me) {

@@ -37,6 +37,7 @@ struct Conditioned {
 }
 
 const UNATTENDED: Conditions = Conditions {
+    damage: [None; 3],
     checkpoint: 0,
     distant: None,
     unattended: true,

@@ -23,6 +23,7 @@ fn a_clone_prefers_a_source_in_the_same_site() {
             scene.o.requests.reinitialize = Some(RequestedReinit {
                 id: 9,
                 from_leader: false,
+                skip_source_check: false,
             });
         });
         let empty = copied.down().with(|scene| {
@@ -70,6 +71,7 @@ fn a_standby_on_another_timeline_is_not_cloned() {
             scene.o.requests.reinitialize = Some(RequestedReinit {
                 id: 9,
                 from_leader: false,
+                skip_source_check: false,
             });
         });
         match asked.job().1 {
@@ -99,6 +101,7 @@ fn a_requested_reinit_skips_the_retry_delay() {
                 scene.o.requests.reinitialize = Some(RequestedReinit {
                     id: 9,
                     from_leader: false,
+                    skip_source_check: false,
                 });
             })
             .job();

@@ -7,6 +7,7 @@ mod auto_reinit;
 mod bootstrap;
 mod callbacks;
 mod cloning;
+mod damage;
 mod failsafe;
 mod fixture;
 mod following;

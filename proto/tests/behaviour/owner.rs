@@ -13,6 +13,7 @@ fn asked(scene: &mut Fixture) {
     scene.o.requests.reinitialize = Some(RequestedReinit {
         id: 3,
         from_leader: false,
+        skip_source_check: false,
     });
 }
 

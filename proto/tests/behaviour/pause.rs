@@ -18,6 +18,7 @@ fn a_standby_that_is_down_in_pause_is_started_only_when_asked() {
             scene.o.requests.reinitialize = Some(RequestedReinit {
                 id: 3,
                 from_leader: true,
+                skip_source_check: false,
             });
         })
         .job();

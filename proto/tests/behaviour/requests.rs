@@ -15,6 +15,7 @@ fn copy_request(scene: &mut Fixture) {
     scene.o.requests.reinitialize = Some(RequestedReinit {
         id: 9,
         from_leader: false,
+        skip_source_check: false,
     });
 }
 

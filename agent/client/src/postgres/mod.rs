@@ -56,6 +56,12 @@ impl ConnectError {
         (code.len() == 5 && matches!(code.get(..2), Some("58" | "XX"))).then_some(text)
     }
 
+    /// Whether PostgreSQL has met invalid data on its disk (SQLSTATE `data_corrupted`).
+    pub fn is_data_corrupted(&self) -> bool {
+        self.server_fault()
+            .is_some_and(|text| text.ends_with("(XX001)"))
+    }
+
     /// The message with which a running server has refused a login or a statement; `None` if it has not responded.
     pub fn refusal(&self) -> Option<&str> {
         match self {

@@ -19,7 +19,7 @@ use garden_report::rest::live::SILENT;
 use garden_report::rest::stamp::Stamp;
 use hyper::Method;
 use proto::config::Tags;
-use proto::core::judge::failsafe;
+use proto::core::judge::{damage, failsafe};
 use proto::dcs::{FailoverRecord, Key, MemberRecord, Op, RequestOptions, Txn};
 use proto::ids::MemberName;
 use serde_json::{Map, Value, json};
@@ -59,6 +59,7 @@ struct OperatorRequest {
     old_primary_is_down: bool,
     now: bool,
     drop_logical_slots: bool,
+    accept_damage: bool,
     by: String,
 }
 
@@ -104,6 +105,7 @@ pub async fn switchover(session: &Session, args: Switchover) -> CtlResult<()> {
         old_primary_is_down: false,
         now: args.now,
         drop_logical_slots: args.drop_logical_slots,
+        accept_damage: args.accept_damage,
         by: requester(None),
     };
     go(session, &cluster, request, force).await
@@ -126,6 +128,7 @@ pub(super) async fn to_preferred(
         old_primary_is_down: false,
         now: args.now,
         drop_logical_slots: args.drop_logical_slots,
+        accept_damage: args.accept_damage,
         by: requester(Some("preferred")),
     };
     if !args.force.force {
@@ -150,8 +153,12 @@ async fn examine(
     candidate: Option<&str>,
     args: &Switchover,
 ) -> CtlResult<()> {
+    let named = candidate.filter(|name| !name.is_empty());
+    let harm = damage::refusal_of_request(&cluster.view, named.map(MemberName::from).as_ref());
+    if let Some(why) = harm.filter(|_| !args.accept_damage) {
+        return says(why, "nothing was changed");
+    }
     if !args.now {
-        let named = candidate.filter(|name| !name.is_empty());
         let profiles = async { Ok(session.profiles_for_switchover(cluster, named).await) };
         let ((), profiles) = tokio::try_join!(refuse_last_stop(session, cluster), profiles)?;
         cluster.profiles = profiles;
@@ -223,6 +230,9 @@ pub async fn failover(session: &Session, args: Failover) -> CtlResult<()> {
         return declined("Aborting failover");
     }
     super::routes::warn_unrouted(&cluster, name);
+    if damage::is_damaged(&cluster.view, &name.into()) {
+        tracing::warn!("{name} has damaged pages, so some queries will fail on it");
+    }
     if may_lose_synchronous_commits(&cluster, name) {
         tracing::warn!(
             "this failover may lose the last commits, because another member may have WAL that {name} lacks"
@@ -236,6 +246,7 @@ pub async fn failover(session: &Session, args: Failover) -> CtlResult<()> {
         old_primary_is_down: args.old_primary_is_down,
         now: false,
         drop_logical_slots: false,
+        accept_damage: false,
         by: requester(None),
     };
     if cluster.leader().is_none() {
@@ -299,14 +310,20 @@ fn switchover_leader(cluster: &Cluster, named: Option<String>, force: bool) -> C
     )
 }
 
-/// Chooses the candidate in a site: a synchronous standby if possible, and then the standby with
+/// Chooses the candidate in a site: a sound and synchronous standby if possible, and then the standby with
 /// the most WAL.
 fn best_of_site(cluster: &Cluster, site: &str) -> CtlResult<String> {
     let best = cluster
         .standbys()
         .filter(|(_, record)| record.site.as_deref() == Some(site) && record.is_running())
         .filter(|(name, record)| cluster.heard.may_lead(name, record))
-        .max_by_key(|(name, record)| (cluster.view.sync.involves(name), record.position()));
+        .max_by_key(|(name, record)| {
+            (
+                !record.damaged,
+                cluster.view.sync.involves(name),
+                record.position(),
+            )
+        });
     let Some((name, _)) = best else {
         return says(
             format!("No standby of site {site} can take over"),
@@ -569,6 +586,9 @@ async fn ask(
     if request.drop_logical_slots {
         body.insert("drop_logical_slots".into(), json!(true));
     }
+    if request.accept_damage {
+        body.insert("accept_damage".into(), json!(true));
+    }
     if record.capabilities.is_some() {
         body.insert("wait".into(), json!(true));
         body.insert("by".into(), json!(request.by));
@@ -605,6 +625,7 @@ async fn write_key(cluster: &Cluster, request: &OperatorRequest) -> CtlResult<()
                 now: request.now,
                 wait: false,
                 drop_logical_slots: request.drop_logical_slots,
+                accept_damage: request.accept_damage,
             },
         ),
     };

@@ -76,6 +76,8 @@ async fn choose(
         let streams = record.replication_state.as_deref() == Some("streaming");
         if !streams || !record.is_running() || !cluster.heard.may_lead(name, record) {
             why = format!("{name} does not stream, or could not take over");
+        } else if record.damaged {
+            why = format!("{name} has damaged pages");
         } else if is_recent(start_time(session, name, record).await?, calm) {
             why = format!("{name} has run for less than {}", human(calm));
         } else {

@@ -224,6 +224,9 @@ pub struct Switchover {
     /// Proceed even if the candidate has no copy of a logical replication slot, whose consumer then loses changes
     #[arg(long)]
     pub drop_logical_slots: bool,
+    /// Proceed even if the candidate has damaged pages, on which queries then fail
+    #[arg(long)]
+    pub accept_damage: bool,
     #[command(flatten)]
     pub force: Force,
 }

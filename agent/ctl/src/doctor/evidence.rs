@@ -7,6 +7,7 @@ use garden_report::rest::live::SILENT;
 use garden_report::rest::member::Slot;
 use garden_report::rest::preflight::Topic;
 use garden_report::rest::profile::Profile;
+use proto::core::judge::damage;
 use proto::dcs::MemberRecord;
 use proto::ids::MemberName;
 use std::collections::BTreeMap;
@@ -156,6 +157,15 @@ impl Patient<'_> {
             evidence.gaps.insert(name.clone(), NO_RESPONSE);
         }
         evidence
+    }
+
+    /// For the check of the data pages, which only newer agents examine.
+    pub fn pages(&self) -> Evidence {
+        let aware = self.received(OLDER, |name, _| {
+            let record = self.cluster.view.member(name);
+            record.filter(|record| damage::is_aware(record))
+        });
+        aware.evidence.and(self.trials().evidence)
     }
 
     fn has(&self, name: &MemberName, topic: Topic) -> bool {

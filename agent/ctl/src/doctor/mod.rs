@@ -11,6 +11,7 @@ mod certificates;
 mod checks;
 mod commits;
 mod copies;
+mod damage;
 mod evidence;
 mod exposure;
 mod free_slot;

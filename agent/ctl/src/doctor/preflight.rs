@@ -34,6 +34,8 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
             Topic::Unchecked => (CHECK, Concern::Unchecked),
             // `replication::timeline_in_archive` reports it.
             Topic::Archive => continue,
+            // `damage::check` reports these.
+            Topic::Damage | Topic::Scan => continue,
             // The check of the local configuration has shown it.
             Topic::Setting
                 if patient.notes.iter().any(|note| note == text) && members.len() == 1 =>

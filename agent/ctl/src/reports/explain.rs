@@ -60,6 +60,9 @@ pub async fn explain(session: &Session, args: Explain) -> CtlResult<()> {
         if let Some(problem) = seen {
             print(&problem.text, INDENT);
         }
+        if let Some(problem) = problems::damaged_pages(&facts, name, record) {
+            print(&problem.text, INDENT);
+        }
         if !silent {
             if let Some(trouble) = record.trouble {
                 print(&format!("{trouble}. {}", trouble.advice()), INDENT);

@@ -25,6 +25,10 @@ impl Successors {
             if !cluster.heard.may_lead(name, record) || tags.nostream() || !synchronous {
                 continue;
             }
+            if record.damaged {
+                found.harms.push(format!("{name} has damaged pages"));
+                continue;
+            }
             if cluster
                 .leader()
                 .into_iter()

@@ -165,6 +165,18 @@ impl Service {
         });
     }
 
+    /// Only the listing shows whether the backup that has just ended has met damaged pages.
+    pub(super) fn note_listed_backup(&mut self) {
+        if !self.reader.is_settled() || !std::mem::take(&mut self.maker.awaits_listing) {
+            return;
+        }
+        let newest =
+            (self.reader.contents()).and_then(|listed| listed.survey.catalog.backups.last());
+        if newest.is_some_and(|backup| backup.has_damaged_pages) {
+            self.ctx.damage.suspect(None);
+        }
+    }
+
     pub(super) fn start_backup(&mut self) {
         let is_free =
             !self.maker.is_running() && !self.keeper.is_expiring() && !self.store.in_procedure;

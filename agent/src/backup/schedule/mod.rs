@@ -197,7 +197,7 @@ impl Service {
         self.collect_backup().await;
         self.collect_upkeep();
         self.read().await;
-        self.maker.awaits_listing &= !self.reader.is_settled();
+        self.note_listed_backup();
         let coverage = self.judge();
         self.set_coverage(coverage);
         self.mark_archive();

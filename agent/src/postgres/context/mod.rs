@@ -8,6 +8,7 @@ pub(crate) mod backoff;
 pub(crate) mod clashes;
 pub(crate) mod commit_proof;
 pub mod control_cache;
+pub mod damage;
 mod disk_end;
 pub mod disk_proof;
 pub mod lost_records;
@@ -117,6 +118,8 @@ pub struct PgContext {
     pub reloads: Reloads,
     /// Whether WAL is archived.
     pub archiving: Archiving,
+    /// The damaged pages, and the scans that look for them.
+    pub damage: damage::Damage,
     /// How long PostgreSQL waits for `restore_command`.
     pub(crate) archive_wait: archive_wait::ArchiveWait,
     /// Whether the standby streams.
@@ -224,6 +227,7 @@ impl PgContext {
             lost: Lost::default(),
             reloads: Reloads::default(),
             archiving: Archiving::default(),
+            damage: Default::default(),
             archive_wait: Default::default(),
             stream: Default::default(),
             vitals: Default::default(),

@@ -1,5 +1,7 @@
-//! Reads the counters that can wrap around. The query assigns no transaction ID, so it also works at the limit.
+//! Reads the counters that can wrap around, and those of checksum failures. The queries assign no transaction ID, so they
+//! also work at the limit.
 
+use crate::postgres::context::PgContext;
 use garden_report::rest::wraparound::{Counter, Shortage};
 use tokio_postgres::{Client, Error};
 
@@ -20,4 +22,19 @@ pub(crate) async fn shortage(client: &Client) -> Result<Option<Shortage>, Error>
     ]);
     let is_standby: bool = row.try_get(5)?;
     Ok(worst.filter(|_| !is_standby))
+}
+
+/// The view `pg_stat_database` would compute all its columns. Zero stands for the shared catalogs.
+const CHECKSUM_FAILURES: &str = "SELECT oid, coalesce(extract(epoch FROM pg_stat_get_db_checksum_last_failure(oid)) * 1000000, 0)::int8 \
+    FROM (SELECT 0::oid UNION ALL SELECT oid FROM pg_database) d (oid) WHERE pg_stat_get_db_checksum_failures(oid) > 0";
+
+/// Requests a scan of the databases in which PostgreSQL has counted a wrong checksum.
+pub(crate) async fn note_checksum_failures(ctx: &PgContext, client: &Client) -> Result<(), Error> {
+    let rows = client.query_typed(CHECKSUM_FAILURES, &[]).await?;
+    let last_failures = rows
+        .iter()
+        .map(|row| Ok((row.try_get(0)?, row.try_get(1)?)));
+    ctx.damage
+        .note_counters(last_failures.collect::<Result<_, Error>>()?);
+    Ok(())
 }

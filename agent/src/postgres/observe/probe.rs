@@ -194,6 +194,8 @@ pub async fn sample(ctx: &PgContext, state: &mut ProbeState) -> LocalPostgres {
         unguarded: false,
         awaits_advance: disk.as_ref().is_some_and(|disk| disk.awaits_advance),
         last_reinit: disk.as_ref().map(|d| d.last_reinit).unwrap_or_default(),
+        damaged: ctx.damage.is_confirmed(),
+        scans: ctx.damage.is_open(),
         awaits_approval: ctx.lost.awaits_approval() && ctx.cluster().native.rewind_needs_approval,
     }
 }

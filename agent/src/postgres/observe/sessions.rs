@@ -162,8 +162,12 @@ impl Tests {
 /// Runs the session's first query, which loads the libraries of some extensions. Its failure causes no failover, because
 /// it may concern only the agent's database.
 async fn query(ctx: &PgContext, client: &Client) {
-    let (_, found) = tokio::join!(client.batch_execute(QUIET), counters::shortage(client));
-    let found = found.map_err(|err| connect::classify(&err));
+    let (_, found, noted) = tokio::join!(
+        client.batch_execute(QUIET),
+        counters::shortage(client),
+        counters::note_checksum_failures(ctx, client)
+    );
+    let found = noted.and(found).map_err(|err| connect::classify(&err));
     note_failure(ctx, found.as_ref().err());
     let Ok(now) = found else { return };
     let before = (ctx.vitals).with(|found| std::mem::replace(&mut found.shortage, now));
@@ -175,5 +179,10 @@ async fn query(ctx: &PgContext, client: &Client) {
 
 fn note_failure(ctx: &PgContext, err: Option<&ConnectError>) {
     let fault = err.filter(|err| err.server_fault().is_some());
-    (ctx.vitals).with(|found| found.test = fault.and_then(vitals::public));
+    let now = fault.and_then(vitals::public);
+    let before = (ctx.vitals).with(|found| std::mem::replace(&mut found.test, now));
+    // A damaged catalog also keeps us from reading the counters.
+    if before.is_none() && fault.is_some_and(ConnectError::is_data_corrupted) {
+        ctx.damage.suspect(None);
+    }
 }

@@ -425,6 +425,11 @@ fn health_part(page: &mut Page, published: &Published) {
         published.trouble.is_some_and(|trouble| !trouble.hangs()),
     );
     page.flag(
+        "garden_agent_damaged_pages",
+        "1 while this member has confirmed damaged pages.",
+        published.postgres.damaged,
+    );
+    page.flag(
         "garden_rewind_awaits_approval",
         "1 while this member waits for approval before it discards commits.",
         published.postgres.awaits_approval,

@@ -84,6 +84,12 @@ pub fn if_the_site_led(source: &Facts, target: &Facts) -> Option<Vec<Difference>
     let name = target.leader()?;
     let mut found = compare(source, name, target.profiles.get(name)?)?;
     found.extend(older_release(source, target, name));
+    if proto::core::judge::damage::is_damaged(&target.view, name) {
+        found.push(Difference {
+            kind: Kind::Defect,
+            text: format!("if {name} led, queries would fail on its damaged pages"),
+        });
+    }
     Some(found)
 }
 

@@ -301,6 +301,7 @@ fn barred(verdict: &Verdict) -> Option<String> {
         | Verdict::PeerInLeadersSite { .. }
         | Verdict::PeerReplays { .. }
         | Verdict::PeerIsFitter { .. }
+        | Verdict::PeerIsSound { .. }
         | Verdict::LeaderRecovers { .. }
         | Verdict::LeaderIsSilent { .. }
         | Verdict::LeaderHasMore { .. }

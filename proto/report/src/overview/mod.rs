@@ -4,6 +4,7 @@
 //! All texts are plain text, and may contain names and messages from outside. Commands in a sentence are in backticks.
 
 pub mod change;
+pub mod damage;
 pub mod differences;
 pub mod evidence;
 mod facts;

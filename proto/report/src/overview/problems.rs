@@ -4,7 +4,7 @@ use super::differences::{self, Kind};
 use super::receipt::State;
 use super::shortage::shortage;
 use super::way_out::{self, Goal};
-use super::{Blocker, EtcdState, Facts, Forecast, NoReport, Severity, forecast, verdict};
+use super::{Blocker, EtcdState, Facts, Forecast, NoReport, Severity, damage, forecast, verdict};
 use crate::rest::MemberReport;
 use crate::rest::live::SILENT;
 use proto::config::Tags;
@@ -146,6 +146,7 @@ pub fn notes(facts: &Facts) -> Vec<Problem> {
                 .and_then(archive),
             report.and_then(|report| not_reloaded(&facts.scope, name, report)),
             machine(facts, name, record),
+            damaged_pages(facts, name, record),
             report.and_then(commits_alone),
             report.and_then(wraparound),
         ];
@@ -349,6 +350,12 @@ pub fn machine(facts: &Facts, name: &MemberName, record: &MemberRecord) -> Optio
         false => trouble.advice().to_owned(),
     };
     Some(Problem::new(&trouble.to_string(), Some(&action)).critical_if(trouble.is_outage()))
+}
+
+/// A member has damaged pages. That is critical on the leader, whose clients get errors.
+pub fn damaged_pages(facts: &Facts, name: &MemberName, record: &MemberRecord) -> Option<Problem> {
+    let action = damage::advice(facts, name, record)?;
+    Some(Problem::new(damage::FACT, Some(&action)).critical_if(facts.leader() == Some(name)))
 }
 
 fn commits_alone(report: &MemberReport) -> Option<Problem> {

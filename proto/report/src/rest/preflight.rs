@@ -36,6 +36,10 @@ pub enum Topic {
     OldRows,
     /// They have run out, or will soon.
     Wraparound,
+    /// The tables that have confirmed damaged pages.
+    Damage,
+    /// A checksum failure has been neither confirmed nor ruled out yet.
+    Scan,
     /// PostgreSQL has refused a check with an error.
     Refused,
     /// A check that could not be made.

@@ -249,6 +249,15 @@ impl ReinitBody {
         if leader == Some(&published.settings.me) {
             return Some(Reply::new(503, "I am the leader, can not reinitialize"));
         }
+        let is_at_risk = !self.skip_source_check && published.postgres.data_dir.may_be_last_copy();
+        let view = published.view.as_deref().filter(|_| is_at_risk);
+        if let Some(why) = view.and_then(proto::core::judge::damage::forbids_removal) {
+            let text = format!(
+                "the data is kept, because {why}. `gardenctl doctor` says more about its checksums; \
+                 --skip-source-check removes the data nevertheless"
+            );
+            return Some(Reply::new(503, text));
+        }
         let job = published.job.as_deref().filter(|_| !self.force);
         job.map(Reply::busy)
     }

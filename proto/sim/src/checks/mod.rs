@@ -26,6 +26,8 @@ pub struct Checks {
     /// without standbys.
     fenced: BTreeSet<u64>,
     highest_epoch: u64,
+    /// When a page was last damaged, found or repaired.
+    pub pages_changed_at: T,
     /// An operator has removed the lock of a running primary: the lease record and `/leader`, or an unreadable record.
     pub lease_broken: bool,
     /// Until this time, lease violations are tolerated because of a current or recent pause.
@@ -474,6 +476,7 @@ impl World {
     /// S7: the last good copy of the data is never removed.
     pub fn about_to_wipe(&mut self, n: usize, source: usize) {
         self.trace.reach("wipe");
+        self.check_last_sound_copy(n);
         let lost = self.commits.iter().position(|c| {
             let place = (c.branch, c.lsn);
             c.strict

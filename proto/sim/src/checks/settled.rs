@@ -31,6 +31,9 @@ impl World {
             if let Some(left) = self.left_undone(n) {
                 return Some(left);
             }
+            if self.awaits_repair(n, leader) {
+                return Some(format!("{me} keeps its damaged pages"));
+            }
             if self.nodes[n].disk.cut_off_epoch.is_some() {
                 return Some(format!("{me} keeps its cut-off"));
             }

@@ -1,6 +1,7 @@
 //! Jobs that create, clone, rewind or move aside a data directory.
 
 use super::super::clock::MS;
+use super::super::damage::Pages;
 use super::super::mutation::Mutation;
 use super::super::network::Plane;
 use super::super::postgres::{Branch, Disk, Run};
@@ -11,6 +12,8 @@ use proto::core::seen::{
     ControlState, DataDir, Failure, Job, JobEnd, LastReinit, LeftoverKind, StopMode, Upstream,
 };
 use std::time::Duration;
+
+const DAMAGED: &str = "the source has a wrong checksum";
 
 impl World {
     pub(super) fn bootstrap(&mut self, n: usize, run: &JobRun, stage: Stage) {
@@ -141,9 +144,11 @@ impl World {
             (_, _) if cancelled => self.end_job(n, JobEnd::Cancelled),
             (Stage::Begin | Stage::Halted, Some(_)) => {
                 self.nodes[n].disk.dir = DataDir::Unfinished("clone".into());
+                self.nodes[n].disk.pages = Pages::Sound;
                 let wait = self.rng.u64(300..2_500) * MS + self.begin_work(n);
                 self.next(n, wait, Stage::Working);
             }
+            (_, Some(source)) if !self.is_read_whole(source) => self.failed_job(n, DAMAGED),
             (_, Some(source)) => {
                 self.copy_from(n, source);
                 if let Err(why) = self.launch(n, true, follow, Duration::from_secs(60)) {
@@ -170,6 +175,8 @@ impl World {
             led: None,
             slots: Vec::new(),
             stored_grant: mine.stored_grant,
+            // A rewind leaves most pages as they are.
+            pages: mine.pages,
             ..theirs
         };
     }
@@ -216,9 +223,12 @@ impl World {
     ) {
         match stage {
             Stage::Begin | Stage::Checkpoint(_) => {
-                if self.source(n, source).is_none() {
+                let Some(from) = self.source(n, source) else {
                     let why = Failure::SourceUnavailable("it does not answer".into());
                     return self.end_job(n, JobEnd::Failed(why));
+                };
+                if !self.is_read_whole(from) {
+                    return self.failed_job(n, DAMAGED);
                 }
                 if self.nodes[n].pg.lives() {
                     self.ask_to_stop(n, StopMode::Immediate, Some(Duration::from_secs(6)));
@@ -236,6 +246,14 @@ impl World {
                     let why = Failure::SourceUnavailable("it does not answer".into());
                     return self.end_job(n, JobEnd::Failed(why));
                 };
+                if !self.is_read_whole(from) {
+                    return self.failed_job(n, DAMAGED);
+                }
+                // A standby that is the source does not show that a primary runs.
+                let upstream = self
+                    .source(n, follow)
+                    .filter(|_| !self.is_source_of_copies(from));
+                let from = upstream.unwrap_or(from);
                 let disk = &self.nodes[n].disk;
                 // The system identifier of an unfinished data directory is ignored.
                 let mine = if disk.dir.abandoned() { 0 } else { disk.system };

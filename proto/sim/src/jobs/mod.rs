@@ -451,6 +451,7 @@ impl World {
                     job.phase = "promoting".into();
                 }
                 self.judge_choice(n);
+                self.check_promoted_pages(n);
                 self.promote_postgres(n, above);
                 self.next(n, POLL, Stage::Waiting);
             }

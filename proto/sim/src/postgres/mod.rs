@@ -216,6 +216,7 @@ pub struct Disk {
     pub remembered: Option<Box<proto::core::seen::Remembered>>,
     pub stored_grant: StoredGrant,
     pub slots: Vec<slots::Slot>,
+    pub pages: crate::damage::Pages,
 }
 
 impl Disk {
@@ -241,6 +242,7 @@ impl Disk {
             led: None,
             remembered: None,
             stored_grant: StoredGrant::Unknown,
+            pages: Default::default(),
             slots: Vec::new(),
         }
     }

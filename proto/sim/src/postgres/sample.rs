@@ -66,6 +66,8 @@ impl World {
             led: disk.led,
             stored_grant: disk.stored_grant,
             awaits_approval: false,
+            damaged: disk.pages == crate::damage::Pages::Confirmed,
+            scans: false,
             recovers: node.pg.run == Run::Starting
                 && !disk.signal
                 && disk.state != ControlState::ShutDown,

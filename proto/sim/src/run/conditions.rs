@@ -2,6 +2,7 @@
 
 use super::super::clock::{MS, SEC, T};
 use super::{Lasting, Operator};
+use crate::damage::Damage;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Conditions {
@@ -28,6 +29,7 @@ pub struct Conditions {
     pub lasting: Lasting,
     /// How much longer every promotion takes, without any progress that the agent could see.
     pub promotion: T,
+    pub damage: [Option<Damage>; 3],
 }
 
 impl Conditions {
@@ -46,6 +48,7 @@ impl Conditions {
             etcd_later: 0,
             lasting: Lasting::NONE,
             promotion: 0,
+            damage: [None; 3],
             impatient: rng.clone().fork().fork().bool(),
             rejecting: rng.clone().fork().fork().fork().u32(0..4) == 0,
             stranded: rng.clone().u32(0..8) == 0,
@@ -67,6 +70,9 @@ impl std::fmt::Display for Conditions {
             write!(f, ", promotions of {} s", self.promotion / SEC)?;
         }
         write!(f, "{}", self.lasting)?;
+        for damage in self.damage.iter().flatten() {
+            write!(f, ", n{} has a damaged page", damage.node)?;
+        }
         if self.rejecting {
             f.write_str(", firewalls reject")?;
         }

@@ -181,6 +181,7 @@ fn run_plan(plan: &Plan, nursery: &mut Nursery, told: bool) -> Outcome {
         stranded::run(&mut world, plan);
         return outcome(world, None);
     }
+    world.plan_damage();
     while (world.now < end || !world.hits.is_empty()) && world.failed.is_none() {
         let left = end.saturating_sub(world.now);
         world.run_for(if left == 0 { SEC } else { left.min(SEC) });

@@ -54,6 +54,7 @@ impl World {
             Action::Start(job) => {
                 let job = self.mistaken_promotion(n, job);
                 self.note_held_clients(n, &job);
+                self.check_against_damage(n, &job);
                 self.start_job(n, job);
             }
             Action::Cancel(id) => self.cancel_job(n, id),

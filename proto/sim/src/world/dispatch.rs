@@ -32,6 +32,7 @@ impl World {
             | Ev::AgentStart { .. }
             | Ev::Expiry { .. }
             | Ev::Client
+            | Ev::Pages { .. }
             | Ev::Fault { .. } => return None,
         };
         (others || self.nodes[n].frozen > 0).then_some(n)
@@ -87,6 +88,7 @@ impl World {
             Ev::AgentStart { n } => self.start_agent(n),
             Ev::Expiry { id, world } => self.lease_expires(id, world),
             Ev::Client => self.clients(),
+            Ev::Pages { n, pages } => self.change_pages(n, pages),
             Ev::Fault { .. } if self.faults_last => {}
             Ev::Fault { begins: false, .. } if self.repairs_wait() => {
                 self.after(crate::clock::SEC, ev);

@@ -83,6 +83,10 @@ pub enum Ev {
         world: u64,
     },
     Client,
+    Pages {
+        n: usize,
+        pages: crate::damage::Pages,
+    },
     Fault {
         index: usize,
         begins: bool,

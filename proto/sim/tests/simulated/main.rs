@@ -4,6 +4,7 @@ mod advice;
 mod calm;
 mod checkpointer;
 mod coincidences;
+mod damage;
 mod defaults;
 mod fixed;
 mod foreigners;

@@ -11,6 +11,7 @@
 //! `SIM_TRIED_BACKUPS=k` and `SIM_MEASUREMENTS=k` do the same for backups that were tried, and for measurements that fail.
 //! `SIM_FOREIGNERS=k` adds a replication client with a member's name to one of k schedules, and `SIM_LASTING=k` neighbours
 //! that stay broken. `SIM_AUTO_REINIT=k` turns `garden.auto_reinit` on in one of k schedules with the default settings.
+//! `SIM_DAMAGE=k` damages pages in one of k schedules.
 
 use sim::effort::{is_quick, number, threads};
 use sim::mutation::Mutation;
@@ -30,6 +31,7 @@ const UNATTENDED_ONE_IN: u64 = 8;
 const FOREIGNERS_ONE_IN: u64 = 12;
 const LASTING_ONE_IN: u64 = 6;
 const AUTO_REINIT_ONE_IN: u64 = 6;
+const DAMAGE_ONE_IN: u64 = 6;
 const MEASUREMENTS_ONE_IN: u64 = 6;
 
 /// Enough to reach every rule.
@@ -136,6 +138,7 @@ fn plan_of(seed: u64) -> Plan {
         mutation,
         ..Plan::of_seed(number("SIM_LIKE").unwrap_or(seed))
             .with_auto_reinit(number("SIM_AUTO_REINIT").unwrap_or(AUTO_REINIT_ONE_IN))
+            .with_damage(number("SIM_DAMAGE").unwrap_or(DAMAGE_ONE_IN))
             .with_older_disks(number("SIM_OLDER_DISKS").unwrap_or(OLDER_DISKS_ONE_IN))
             .with_tried_backup(number("SIM_TRIED_BACKUPS").unwrap_or(TRIED_BACKUPS_ONE_IN))
             .with_unattended_primary(number("SIM_UNATTENDED").unwrap_or(UNATTENDED_ONE_IN))

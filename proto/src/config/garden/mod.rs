@@ -188,7 +188,7 @@ settings! {
         manage_synchronized_standby_slots: bool = false,
         /// A member with commits that the leader lacks waits for `gardenctl lost --approve` before it is rewound or reinitialized.
         rewind_needs_approval: bool = false,
-        /// A standby that cannot rejoin is reinitialized automatically, while two other copies run and nothing exists on it alone. A new cluster gets `true`.
+        /// A standby that cannot rejoin or has damaged pages is reinitialized automatically, while two other copies run and nothing exists on it alone. A new cluster gets `true`.
         auto_reinit: bool = false,
         /// How long all conditions of `auto_reinit` must hold before it acts. A member waits 144 times as long, a day by default, before its next automatic reinit.
         auto_reinit_after: Millis = Millis(600_000) => "10min",

@@ -3,6 +3,7 @@
 pub mod cascade;
 pub mod confirmed;
 pub mod cut_offs;
+pub mod damage;
 pub mod defaults;
 pub mod election;
 pub mod exposure;

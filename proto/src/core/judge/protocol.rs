@@ -13,6 +13,7 @@ pub fn capabilities() -> Capabilities {
         fence: true,
         challenge: true,
         defaults: true,
+        damage: true,
     }
 }
 

@@ -395,9 +395,10 @@ pub fn request_failover(view: &ClusterView, s: &Settings, candidate: &MemberName
     let leads = Compare::Value(Key::Leader, s.me.as_str().to_owned());
     let as_read = view.failover.as_ref();
     let as_read = as_read.map(|request| Compare::Unchanged(Key::Failover, request.modified));
-    // A leader that cannot work must not stay for the sake of a logical slot.
+    // A leader that cannot work must not stay for the sake of a logical slot or a damaged page.
     let options = RequestOptions {
         drop_logical_slots: true,
+        accept_damage: true,
         ..RequestOptions::default()
     };
     let value = FailoverRecord::value_with(Some(&s.me), Some(candidate), None, options);
@@ -422,6 +423,7 @@ pub fn name_candidate(request: &FailoverRecord, candidate: &MemberName) -> Txn {
                     now: request.now,
                     wait,
                     drop_logical_slots: request.drop_logical_slots,
+                    accept_damage: request.accept_damage,
                 },
             )
         }

@@ -51,7 +51,7 @@ causes! {
         "Check the member that this standby replicates from: `gardenctl explain`";
     WalRemoved = "wal-removed", "WAL that this member needs has been removed.",
         "Run `gardenctl reinit {scope} {member}`, which clones the member again";
-    ReinitPending = "reinit-pending", "This member cannot rejoin, and `garden.auto_reinit` is about to clone it again.",
+    ReinitPending = "reinit-pending", "This member cannot rejoin or has damaged pages, and `garden.auto_reinit` is about to clone it again.",
         "No action is needed. `gardenctl reinit {scope} {member}` clones the member at once";
     SlotUnusable = "slot-unusable", "The replication slot of a standby is missing or in use.",
         "Check pg_replication_slots on the member that this standby replicates from";

@@ -299,7 +299,7 @@ reasons! {
     CopyAnew { leader: MemberName, why: String } = "copy-anew", "reinitializing due to diverged timelines from {leader}: {why}";
     /// This member has WAL that the leader lacks, and the settings allow neither rewinding nor reinitializing it, so an operator must decide. Or `pg_rewind` has failed and will be retried, or the member waits for an approval.
     Diverged { why: String; cause } = "diverged", "the local timeline has diverged: {why}";
-    /// This member cannot rejoin, and all conditions of `garden.auto_reinit` have held for `garden.auto_reinit_after`. The job checks the other copies and the local WAL before it removes anything.
+    /// This member cannot rejoin or has damaged pages, and all conditions of `garden.auto_reinit` have held for `garden.auto_reinit_after`. The job checks the other copies and the local WAL before it removes anything.
     AutoReinit { why: String, lasted: Duration } = "auto-reinit", "reinitializing automatically, because {why} (this has lasted {lasted})";
     /// An operator has requested that this member is reinitialized.
     Reinitialize = "reinitialize", "reinitialize requested";

@@ -1,12 +1,18 @@
-//! Reinitializes a member that cannot rejoin, when the conditions of `garden.auto_reinit` have held long enough.
+//! Reinitializes a member that cannot rejoin or has damaged pages, when the conditions of `garden.auto_reinit` have held
+//! long enough.
+//!
+//! A damaged standby still confirms commits, so another standby must be able to take its place. The worst case: none
+//! is, and it waits for an operator.
 
 use super::context::Context;
 use super::steps::{older_data, upstream};
 use crate::core::decision::{Action, LogLevel};
+use crate::core::judge::damage;
 use crate::core::judge::remedy::auto_reinit;
+use crate::core::judge::slots::{Absence, absence};
 use crate::core::judge::tenure::Lock;
 use crate::core::reason::Reason;
-use crate::core::seen::{AutoReinit, Job, Process, ReinitWait, Stuck};
+use crate::core::seen::{AutoReinit, Job, Process, ReinitWait, RunningJob, Stuck};
 use crate::time::human;
 
 /// Runs after the other rules, and acts only where they have left the member as it is. `reason` is their result.
@@ -39,6 +45,12 @@ fn observe(cx: &mut Context) -> Option<AutoReinit> {
         _ => None,
     };
     let met = auto_reinit::conditions(seen, settings, leader, older_data::is_forked(cx));
+    let met = met.and_then(|leader| match stuck {
+        Stuck::DamagedPages if is_needed(cx) => {
+            Err("no other standby could confirm the commits meanwhile".into())
+        }
+        _ => Ok(leader),
+    });
     let old = cx.memory.rejoin.auto_reinit().cloned();
     let same = old.as_ref().filter(|old| old.stuck == stuck);
     let length = cx
@@ -67,12 +79,47 @@ fn observe(cx: &mut Context) -> Option<AutoReinit> {
     })
 }
 
+fn is_needed(cx: &Context) -> bool {
+    let seen = cx.view().zip(cx.sample());
+    seen.is_some_and(|(view, sample)| absence(&cx.slot_input(view, sample)) == Absence::Harmful)
+}
+
+/// Why a reinitialization that still checks its source must not remove the data after all. That check can take hours.
+pub fn has_lapsed(cx: &Context, running: &RunningJob) -> Option<&'static str> {
+    let Job::Reinitialize {
+        request,
+        second_copies,
+        ..
+    } = &running.job
+    else {
+        return None;
+    };
+    let (view, local) = (
+        cx.view().filter(|_| running.only_checks())?,
+        &cx.seen.postgres,
+    );
+    let asked = cx.seen.requests.reinitialize.as_ref();
+    let is_checked = request.is_none() || asked.is_some_and(|asked| !asked.skip_source_check);
+    let is_at_risk = is_checked && local.data_dir.may_be_last_copy();
+    let forbidden = damage::forbids_removal(view).filter(|_| is_at_risk);
+    let stuck = cx.memory.rejoin.auto_reinit().map(|state| state.stuck);
+    let repairs_pages = stuck == Some(Stuck::DamagedPages);
+    forbidden.or_else(|| match second_copies.is_empty() {
+        true => None,
+        false if view.procedure => Some("an upgrade or a restore is in progress"),
+        false if repairs_pages && !local.damaged => Some("the damaged pages have been repaired"),
+        false if repairs_pages && is_needed(cx) => Some("commits need this standby"),
+        false => None,
+    })
+}
+
 fn is_left_alone(cx: &Context, reason: &Reason, stuck: Stuck) -> bool {
     let starts = |action: &Action| matches!(action, Action::Start(_));
     let applies = match stuck {
         Stuck::WalRemoved { .. } => {
             matches!(reason, Reason::Following { .. }) && cx.seen.wal_removed == Some(true)
         }
+        Stuck::DamagedPages => matches!(reason, Reason::Following { .. }),
         Stuck::RewindInterrupted => {
             matches!(reason, Reason::LeftAlone { .. }) && cx.seen.postgres.process == Process::Gone
         }

@@ -325,7 +325,9 @@ fn during_job(cx: &mut Context) -> Reason {
         _ if down::closed::waits_in_vain(cx, job) => {
             Some("PostgreSQL accepts no connection until it is promoted or gets WAL from a primary")
         }
-        _ if job.only_checks() => follow::source_check::must_end(cx),
+        _ if job.only_checks() => {
+            auto_reinit::has_lapsed(cx, job).or_else(|| follow::source_check::must_end(cx))
+        }
         // An election must not wait for this job. If PostgreSQL is already stopped, it is started again for the
         // election.
         Job::CopySlots { leader, .. } if !follows(cx, leader) => {

@@ -4,6 +4,7 @@ use super::context::Context;
 use super::steps::{claim, fence, release, stop, upstream};
 use super::{inherit, rejoin, requests};
 use crate::core::decision::Action;
+use crate::core::judge::damage;
 use crate::core::judge::remedy::Remedy;
 use crate::core::judge::tenure::Lock;
 use crate::core::judge::transactions;
@@ -251,6 +252,11 @@ pub fn unfinished(cx: &mut Context, why: String) -> Reason {
     let Some(source) = cx.upstream_of(&leader) else {
         return Reason::WaitRecopy { why };
     };
+    let kept = cx.view().and_then(damage::forbids_removal);
+    if let Some(kept) = kept.filter(|_| cx.seen.postgres.data_dir.may_be_last_copy()) {
+        let why = format!("{why}, but {kept}");
+        return Reason::WaitRecopy { why };
+    }
     rejoin::throw_away(cx, &leader, source, &allowed);
     Reason::Recopy { why }
 }

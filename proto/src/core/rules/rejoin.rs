@@ -3,6 +3,7 @@
 use super::context::Context;
 use super::steps::{archive, by_hand, older_data, outdated, peers, stop, upstream, withdraw};
 use crate::core::decision::{Action, LogLevel};
+use crate::core::judge::damage;
 use crate::core::judge::lag;
 use crate::core::judge::remedy::{self, Remedy, divergence};
 use crate::core::judge::tenure::Lock;
@@ -463,6 +464,12 @@ fn copy_anew(cx: &mut Context, leader: &MemberName, why: String) -> Reason {
     if ours.is_some_and(|ours| ours != lineage.system_id) {
         return Reason::Diverged {
             why: "the leader has another system identifier".into(),
+            cause: None,
+        };
+    }
+    if let Some(kept) = cx.view().and_then(damage::forbids_removal) {
+        return Reason::Diverged {
+            why: format!("{why}, but {kept}"),
             cause: None,
         };
     }

@@ -28,7 +28,7 @@ impl LastReinit {
     }
 }
 
-/// Why a member cannot rejoin without a new clone.
+/// Why a member needs a new clone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stuck {
     /// The source has removed WAL that this standby needs. If a position moves, the archive supplies it.
@@ -44,6 +44,8 @@ pub enum Stuck {
     RewindFails,
     /// The WAL has diverged, and `pg_rewind` cannot be used.
     RewindImpossible,
+    /// The standby has damaged pages. Unlike the others, it may stream and confirm commits.
+    DamagedPages,
 }
 
 impl fmt::Display for Stuck {
@@ -53,6 +55,7 @@ impl fmt::Display for Stuck {
             Self::RewindInterrupted => "a rewind was interrupted",
             Self::RewindFails => "pg_rewind has failed repeatedly",
             Self::RewindImpossible => "the timeline has diverged, and pg_rewind cannot be used",
+            Self::DamagedPages => "this standby has damaged pages",
         })
     }
 }

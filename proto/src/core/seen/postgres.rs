@@ -415,6 +415,12 @@ pub struct LocalPostgres {
     /// When `garden.auto_reinit` last removed the data.
     #[serde(default)]
     pub last_reinit: super::LastReinit,
+    /// The agent has confirmed damaged pages in this data directory. Safe bound: false while a scan is running.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub damaged: bool,
+    /// A checksum failure has been neither confirmed nor ruled out yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub scans: bool,
     /// A primary runs its crash recovery. Unlike [`Sql::Rejecting`], this excludes a shutdown.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub recovers: bool,

@@ -67,6 +67,9 @@ pub struct RequestedReinit {
     pub id: u64,
     /// Clone from the leader, not from a `clonefrom` member.
     pub from_leader: bool,
+    /// The data is removed even if the source may be damaged.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub skip_source_check: bool,
 }
 
 /// How much time a shutdown of the agent has.

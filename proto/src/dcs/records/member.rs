@@ -35,6 +35,9 @@ pub struct Capabilities {
     /// Applies the defaults of synchronous commits, and publishes its choices.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub defaults: bool,
+    /// Publishes its damaged pages, and respects those of the others.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub damage: bool,
 }
 
 /// What is wrong with the machine of a member whose PostgreSQL runs.
@@ -147,6 +150,12 @@ pub struct MemberRecord {
     /// The member checks its source, and is reinitialized if the check passes. Patroni does not publish this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_clone: bool,
+    /// The member has confirmed damaged pages. Patroni and version 0.6.0 do not publish this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub damaged: bool,
+    /// The member is looking for damaged pages. Patroni and version 0.6.0 do not publish this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub scans: bool,
 }
 
 impl MemberRecord {
@@ -199,6 +208,8 @@ impl MemberRecord {
                 .and_then(|v| Trouble::deserialize(v).ok()),
             rewinding: flag("garden_rewinding"),
             awaits_clone: flag("garden_awaits_clone"),
+            damaged: flag("garden_damaged"),
+            scans: flag("garden_scans"),
         })
     }
 
@@ -264,12 +275,14 @@ impl MemberRecord {
             self.logical_slots.as_ref().map(|names| json!(names)),
         );
         put("garden_trouble", self.trouble.map(|t| json!(t)));
-        put(
-            "garden_rewinding",
-            self.rewinding.then_some(Value::Bool(true)),
-        );
-        let awaits_clone = self.awaits_clone.then_some(Value::Bool(true));
-        put("garden_awaits_clone", awaits_clone);
+        for (key, is_set) in [
+            ("garden_rewinding", self.rewinding),
+            ("garden_awaits_clone", self.awaits_clone),
+            ("garden_damaged", self.damaged),
+            ("garden_scans", self.scans),
+        ] {
+            put(key, is_set.then_some(Value::Bool(true)));
+        }
         Value::Object(map).to_string()
     }
 

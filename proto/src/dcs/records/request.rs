@@ -18,6 +18,9 @@ const WAIT: &str = "wait";
 /// The field of [`FailoverRecord::drop_logical_slots`], which Patroni ignores.
 const DROP_SLOTS: &str = "drop_logical_slots";
 
+/// The field of [`FailoverRecord::accept_damage`], which Patroni ignores.
+const ACCEPT_DAMAGE: &str = "accept_damage";
+
 /// The field of [`FailoverRecord::by`], which Patroni ignores.
 const BY: &str = "by";
 
@@ -33,6 +36,8 @@ pub struct RequestOptions {
     pub wait: bool,
     /// See [`FailoverRecord::drop_logical_slots`].
     pub drop_logical_slots: bool,
+    /// See [`FailoverRecord::accept_damage`].
+    pub accept_damage: bool,
 }
 
 /// `/failover`: a switchover when it names a leader, else a failover.
@@ -57,6 +62,9 @@ pub struct FailoverRecord {
     /// The switchover proceeds even if the candidate lacks logical slots.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub drop_logical_slots: bool,
+    /// The switchover proceeds even if the candidate has damaged pages.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_damage: bool,
     /// Who has made the request, for the list of events. It is not verified, and no rule reads it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
@@ -83,6 +91,7 @@ impl FailoverRecord {
         let (old_primary_is_down, now) = (flag(OVERRIDE) == Some(true), flag(NOW) == Some(true));
         let wait = flag(WAIT) == Some(true);
         let drop_logical_slots = flag(DROP_SLOTS) == Some(true);
+        let accept_damage = flag(ACCEPT_DAMAGE) == Some(true);
         let by = fields.as_ref().ok().and_then(|map| text(map, BY));
         let (leader, candidate, scheduled) = match fields {
             Ok(map) => (
@@ -116,6 +125,7 @@ impl FailoverRecord {
             now,
             wait,
             drop_logical_slots,
+            accept_damage,
             by: by.map(|by| by.chars().take(REQUESTER_MAX).collect()),
             modified,
         }))
@@ -155,6 +165,9 @@ impl FailoverRecord {
         }
         if options.drop_logical_slots && leader.is_some() {
             map.insert(DROP_SLOTS.into(), json!(true));
+        }
+        if options.accept_damage && leader.is_some() {
+            map.insert(ACCEPT_DAMAGE.into(), json!(true));
         }
         Value::Object(map).to_string()
     }

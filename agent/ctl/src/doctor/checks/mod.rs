@@ -22,6 +22,7 @@ const CHECKS: &[Check] = &[
     super::agents::check,
     machines::health,
     machines::stalls,
+    super::damage::check,
     records::member_list,
     members::servers,
     members::candidates,

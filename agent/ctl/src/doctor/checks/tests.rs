@@ -19,7 +19,7 @@ const MEMBERS: [&str; 3] = ["a", "b", "c"];
 fn cluster() -> Cluster {
     let member = |role| {
         json!({"state": "running", "role": role, "timeline": 1, "xlog_location": 9, "replication_state": "streaming",
-            "garden": {"protocol": 1, "record": true, "fence": true}})
+            "garden": {"protocol": 1, "record": true, "fence": true, "damage": true}})
     };
     let keys = [
         ("initialize", json!(7_268_616_322_854_375_442_u64)),

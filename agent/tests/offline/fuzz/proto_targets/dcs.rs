@@ -215,6 +215,7 @@ pub fn failover(input: &[u8]) -> Seen {
                 now: false,
                 wait: false,
                 drop_logical_slots: false,
+                accept_damage: false,
                 by: None,
                 ..record.clone()
             }))

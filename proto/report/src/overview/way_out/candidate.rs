@@ -51,6 +51,7 @@ fn best(facts: &Facts) -> Option<(&MemberName, &MemberRecord)> {
             record.is_primary(),
             record.position(),
             facts.view.sync.lists(name),
+            !record.damaged,
         )
     })
 }

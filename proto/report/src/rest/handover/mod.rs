@@ -4,7 +4,7 @@
 use super::requests::{Reply, Scheduled, schedule};
 use proto::config::{ClusterConfig, SyncMode};
 use proto::core::judge::sites::Sites;
-use proto::core::judge::{election, failsafe};
+use proto::core::judge::{damage, election, failsafe};
 use proto::core::seen::PeerAnswer;
 use proto::dcs::{ClusterView, FailoverRecord, RequestOptions};
 use proto::ids::{MemberName, Revision};
@@ -71,6 +71,8 @@ pub struct HandoverRequest {
     pub wait: bool,
     /// The switchover proceeds even if the candidate lacks logical slots.
     pub drop_logical_slots: bool,
+    /// The switchover proceeds even if the candidate has damaged pages.
+    pub accept_damage: bool,
 }
 
 impl HandoverRequest {
@@ -129,6 +131,7 @@ impl HandoverRequest {
                 && body.get("old_primary_is_down") == Some(&Value::Bool(true)),
             wait: body.get("wait") == Some(&Value::Bool(true)),
             drop_logical_slots: body.get("drop_logical_slots") == Some(&Value::Bool(true)),
+            accept_damage: body.get("accept_damage") == Some(&Value::Bool(true)),
             now: body.get("now") == Some(&Value::Bool(true)),
         })
     }
@@ -146,6 +149,7 @@ impl HandoverRequest {
                 now: self.now,
                 wait: self.wait && self.scheduled_at.is_none(),
                 drop_logical_slots: self.drop_logical_slots,
+                accept_damage: self.accept_damage,
             },
         )
     }
@@ -156,6 +160,13 @@ impl HandoverRequest {
         let checked = self.kind == HandoverKind::Failover && !self.old_primary_is_down;
         let candidate = self.candidate.as_ref().filter(|_| checked)?;
         failsafe::second_primary(view, config, candidate).map(|why| Reply::new(412, why))
+    }
+
+    /// The refusal of a switchover that could promote a member with damaged pages.
+    pub fn damage(&self, view: &ClusterView) -> Option<Reply> {
+        let checked = self.kind == HandoverKind::Switchover && !self.accept_damage;
+        let why = damage::refusal_of_request(view, self.candidate.as_ref());
+        why.filter(|_| checked).map(|why| Reply::new(412, why))
     }
 
     /// A message about the scheduled switchover that this request replaces, because `/failover` holds only one request.

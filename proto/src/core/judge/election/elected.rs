@@ -12,6 +12,10 @@ pub const REPLAY_GRACE: Duration = Duration::from_secs(10);
 /// the race needs only a fraction of this time.
 const TIE_GRACE: Duration = Duration::from_secs(2);
 
+/// How long the lock is left to a member without damaged pages, which has just responded, reaches etcd and needs no
+/// further vote. It takes the lock at the same moment as we would. The worst case: it fails just then.
+const SOUND_GRACE: Duration = Duration::from_secs(1);
+
 /// How long the lock is left to a member with a higher `failover_priority`, which may be unable to take it. That member
 /// may first wait for [`REPLAY_GRACE`] and `primary_race_backoff`.
 const PRIORITY_GRACE: Duration = Duration::from_secs(15);
@@ -81,6 +85,7 @@ impl Elected {
         match self.verdict {
             Verdict::PeerReplays { .. } => REPLAY_GRACE,
             Verdict::PeerInLeadersSite { .. } | Verdict::PeerIsFitter { .. } => TIE_GRACE,
+            Verdict::PeerIsSound { .. } => SOUND_GRACE,
             Verdict::LeaderRecovers { .. } | Verdict::LeaderIsSilent { .. } => {
                 config.primary_start_timeout
             }

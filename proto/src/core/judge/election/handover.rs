@@ -5,6 +5,7 @@ use super::{
     sync_active,
 };
 use crate::config::{ClusterConfig, Tags};
+use crate::core::judge::damage;
 use crate::core::judge::remedy::divergence;
 use crate::core::seen::PeerAnswer;
 use crate::dcs::{ClusterView, Trouble};
@@ -231,8 +232,8 @@ fn unfit(question: &Handover<'_>, name: &MemberName) -> Option<Unfit> {
 }
 
 /// The successor that a leader chooses if no candidate was named: the eligible member with the most
-/// WAL. Ties are broken by membership in `/sync`, then by [`preference`], then by name. In a switchover the preference comes
-/// first.
+/// WAL. Ties are broken by membership in `/sync`, then by [`preference`], then by name. In a switchover sound pages and
+/// the preference come first.
 pub fn best_candidate(question: &Handover<'_>) -> Option<MemberName> {
     let site = site_of(question.view, question.me);
     let rank = |name: &MemberName| {
@@ -241,8 +242,9 @@ pub fn best_candidate(question: &Handover<'_>) -> Option<MemberName> {
         let position = status.map_or(Lsn::NONE, |s| s.position);
         let backlog = status.map_or(0, |s| s.backlog);
         let preference = preference(question.view, name, &tags, backlog, site);
+        let is_sound = !damage::is_damaged(question.view, name);
         (
-            question.is_planned().then_some(preference),
+            question.is_planned().then_some((is_sound, preference)),
             position,
             question.view.sync.lists(name),
             preference,

@@ -2,6 +2,7 @@
 
 use super::{Race, Verdict};
 use crate::config::Tags;
+use crate::core::judge::damage;
 use crate::core::seen::PeerStatus;
 use crate::dcs::ClusterView;
 use crate::dcs::Trouble;
@@ -16,9 +17,12 @@ const BACKLOG_MIN: u64 = 256 << 10;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Preference {
     works: bool,
+    /// It spares the cluster a damaged leader, and has no backlog that would delay the failover for that.
+    avoids_damage: bool,
     priority: i64,
     /// The order of magnitude of the replay backlog, so that two samples of a busy standby mostly agree.
     backlog: Reverse<Option<u32>>,
+    is_sound: bool,
     has_room: bool,
     is_near: bool,
 }
@@ -27,6 +31,14 @@ impl Preference {
     /// Whether the member's disk or its replay backlog would delay the first commit.
     pub fn is_slow(&self) -> bool {
         !self.works || self.backlog.0.is_some()
+    }
+
+    fn without_damage(self) -> Self {
+        Self {
+            avoids_damage: false,
+            is_sound: false,
+            ..self
+        }
     }
 }
 
@@ -39,8 +51,11 @@ pub fn preference(
     site: Option<&str>,
 ) -> Preference {
     let trouble = view.member(name).and_then(|member| member.trouble);
+    let is_sound = damage::breaks_ties(view) && !damage::is_damaged(view, name);
     Preference {
         works: !trouble.is_some_and(Trouble::is_outage),
+        avoids_damage: is_sound && backlog < BACKLOG_MIN,
+        is_sound,
         priority: tags.failover_priority(),
         backlog: Reverse((backlog / BACKLOG_MIN).checked_ilog(4)),
         has_room: trouble.is_none(),
@@ -83,10 +98,13 @@ pub(super) fn preferred(
             its: its.priority,
             mine: mine.priority,
         }),
-        true if its
+        true if its.without_damage() <= mine.without_damage() => {
+            Some(Verdict::PeerIsSound { peer })
+        }
+        true if its.without_damage()
             == (Preference {
                 is_near: true,
-                ..mine
+                ..mine.without_damage()
             }) =>
         {
             Some(Verdict::PeerInLeadersSite { peer })

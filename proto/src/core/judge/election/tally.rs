@@ -27,6 +27,8 @@ pub(super) struct Tally {
     nearer: Option<Verdict>,
     /// The verdict for a peer with the same position and a higher priority.
     outranked: Option<Verdict>,
+    /// The verdict for a peer with the same position that is preferred only because of damaged pages.
+    sounder: Option<Verdict>,
 }
 
 /// Counts the responses. The error is the verdict for the first peer that rules this member out.
@@ -89,10 +91,7 @@ pub(super) fn count(race: &Race<'_>, ballot: Ballot) -> Result<Tally, Verdict> {
         }
         let may_block = !named && may_lead && !is_former(&peer) && (voter || !voting);
         if let Some(verdict) = preference::preferred(race, &peer, status).filter(|_| may_block) {
-            match verdict {
-                Verdict::HigherPriority { .. } => tally.outranked.get_or_insert(verdict),
-                _ => tally.nearer.get_or_insert(verdict),
-            };
+            tally.note_preferred(verdict, status);
         }
         tally.votes += i64::from(voter && comparable(race, status));
     }
@@ -100,6 +99,17 @@ pub(super) fn count(race: &Race<'_>, ballot: Ballot) -> Result<Tally, Verdict> {
 }
 
 impl Tally {
+    fn note_preferred(&mut self, verdict: Verdict, status: &PeerStatus) {
+        let kept = match verdict {
+            Verdict::HigherPriority { .. } => &mut self.outranked,
+            // Damage must not delay a failover, and such a peer cannot take the lock.
+            Verdict::PeerIsSound { .. } if !status.reaches_etcd => return,
+            Verdict::PeerIsSound { .. } => &mut self.sounder,
+            _ => &mut self.nearer,
+        };
+        kept.get_or_insert(verdict);
+    }
+
     fn proof(&self, race: &Race<'_>) -> Result<Proof, Verdict> {
         let need = quorum(race.view, race.config);
         if !needs_votes(race.view, race.config) {
@@ -140,6 +150,7 @@ impl Tally {
             .or(outranked)
             .or(replays)
             .or(self.nearer)
+            .or(self.sounder.filter(|_| !only_we_can_win))
             .unwrap_or(Verdict::Best);
         Ok(Elected { proof, verdict })
     }

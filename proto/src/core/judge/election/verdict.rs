@@ -92,6 +92,11 @@ pub enum Verdict {
         /// The name of the peer.
         peer: MemberName,
     },
+    /// A peer with the same position is preferred only because a member has damaged pages. It is about to take the lock.
+    PeerIsSound {
+        /// The name of the peer.
+        peer: MemberName,
+    },
     /// The last leader is back, and may have asynchronous commits that we lack. We wait for `primary_start_timeout`.
     LeaderRecovers {
         /// The name of the last leader.
@@ -182,6 +187,7 @@ impl std::fmt::Display for Verdict {
                 f,
                 "{peer} has the same WAL position, and a healthier disk or less WAL to replay"
             ),
+            Self::PeerIsSound { peer } => write!(f, "{peer} has the same WAL and no damage"),
             Self::LeaderRecovers { peer } => write!(
                 f,
                 "the last leader, {peer}, is recovering and may have more commits"

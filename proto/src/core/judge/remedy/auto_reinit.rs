@@ -6,6 +6,7 @@
 use super::divergence::can_rewind;
 use super::{Allowed, Trouble};
 use crate::config::{Choice, ClusterConfig, Settings};
+use crate::core::judge::damage;
 use crate::core::seen::{
     AutoReinit, DataDir, Job, LastReinit, Observation, Rejoin, RewindState, Sql, Stuck,
 };
@@ -24,9 +25,16 @@ const WAITS_BETWEEN: u32 = 144;
 /// A shorter wait would not limit how often a member is cloned.
 const WAIT_MIN: Duration = Duration::from_secs(1);
 
-/// Why this member cannot rejoin, if a new clone is the only remedy. A damaged or replaced directory, and one in a
+/// What is wrong with this member, if a new clone is the only remedy. An incomplete or replaced directory, and one in a
 /// recovery to a target, never counts.
 pub fn stuck(o: &Observation, s: &Settings, rejoin: &Rejoin) -> Option<Stuck> {
+    let local = &o.postgres;
+    let is_standby = matches!(&local.sql, Sql::Sample(sample) if sample.in_recovery);
+    let is_damaged = local.damaged && is_standby && local.data_dir == DataDir::Initialised;
+    cannot_rejoin(o, s, rejoin).or(is_damaged.then_some(Stuck::DamagedPages))
+}
+
+fn cannot_rejoin(o: &Observation, s: &Settings, rejoin: &Rejoin) -> Option<Stuck> {
     let (local, job) = (&o.postgres, o.job.as_ref().map(|running| &running.job));
     let fails = (rejoin.failed_rewinds() >= FAILED_REWINDS).then_some(Stuck::RewindFails);
     match (&local.data_dir, rejoin.state()) {
@@ -85,6 +93,7 @@ pub fn conditions(
         Some((name.clone(), record.timeline.filter(|_| runs)?))
     });
     let primary = primary.ok_or("no other member runs as the primary")?;
+    damage::forbids_removal(view).map_or(Ok(()), Err)?;
     require(
         second_copies(view, &s.me, &primary).next().is_some(),
         "it needs two other copies, and no other standby streams on the leader's timeline",
@@ -159,8 +168,9 @@ pub fn second_copies<'a>(
 /// How long the conditions must hold. Members that became stuck together take turns by name, so that each sees the
 /// clone of the one before it.
 pub fn wait_for_turn(view: &ClusterView, s: &Settings) -> Duration {
-    let before = others(view, &s.me)
-        .filter(|(name, record)| **name < s.me && !record.is_primary() && !streams(record));
+    let before = others(view, &s.me).filter(|(name, record)| {
+        **name < s.me && !record.is_primary() && (!streams(record) || record.damaged)
+    });
     wait(s) + s.cluster.timing.loop_wait() * u32::try_from(before.count()).unwrap_or(0)
 }
 

@@ -1,7 +1,7 @@
 //! The standbys that may become synchronous, best first.
 
 use crate::config::{ClusterConfig, Tags};
-use crate::core::judge::cascade;
+use crate::core::judge::{cascade, damage};
 use crate::core::seen::{SqlSample, WalSender};
 use crate::dcs::{ClusterView, MemberRecord};
 use crate::ids::MemberName;
@@ -76,6 +76,8 @@ pub fn candidates(
     found.sort_by_key(|c| {
         (
             c.nofailover,
+            // In mode `on`, only a synchronous standby can take over.
+            damage::is_damaged(view, &c.name.as_str().into()),
             Reverse(c.priority),
             Reverse(c.sync_state.clone()),
             Reverse(view.sync.lists(&c.name.as_str().into())),

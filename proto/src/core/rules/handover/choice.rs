@@ -46,7 +46,9 @@ pub fn again(cx: &mut Context, record: &FailoverRecord) -> Option<Reason> {
     };
     let other = successor::for_request(cx, &round, &request).ok()?;
     backlog(cx, &other).filter(|bytes| *bytes < current / 2)?;
-    if !super::logical_slots::lost(cx, record, &other).is_empty() {
+    if !super::logical_slots::lost(cx, record, &other).is_empty()
+        || super::damage::refusal(cx, record, &other).is_some()
+    {
         return None;
     }
     // The new value counts as a new request, which names its candidate.

@@ -32,16 +32,8 @@ pub fn keeper(
     if lacking.is_empty() {
         return Ok(chosen);
     }
-    let instead = |name: &MemberName| {
-        let named = Request {
-            candidate: Some(name.clone()),
-            ..*request
-        };
-        successor::for_request(cx, round, &named).ok()
-    };
-    let others = successor::eligible(cx).filter(|_| record.candidate.is_none());
-    let mut keepers = others.filter(|name| lost(cx, record, name).is_empty());
-    keepers.find_map(instead).ok_or_else(|| {
+    let keeps_all = |name: &MemberName| lost(cx, record, name).is_empty();
+    successor::another(cx, (round, request), keeps_all).ok_or_else(|| {
         format!(
             "{chosen} has no copy of these logical slots, so their consumers would lose changes: {lacking}. \
              `gardenctl doctor` says how it gets them. To lose them, add --drop-logical-slots (in REST: drop_logical_slots)"

@@ -14,6 +14,7 @@ mod admission;
 mod catch_up;
 mod checkpoint;
 mod choice;
+mod damage;
 mod kill;
 mod logical_slots;
 mod neighbour;
@@ -243,6 +244,7 @@ fn choose_and_stop(cx: &mut Context, record: &FailoverRecord) -> Option<Reason> 
         && is_planned(cx, record)
         && cx.seen.job.is_none()
         && let Some(candidate) = &record.candidate
+        && damage::refusal(cx, record, candidate).is_none()
     {
         choice::note_position(cx);
         return Some(prepare_and_stop(cx, record, candidate));
@@ -287,7 +289,7 @@ fn choose_and_stop(cx: &mut Context, record: &FailoverRecord) -> Option<Reason> 
         Err(nobody) => return Some(refuse(cx, record, nobody.refusal())),
     };
     match stream::of_candidate(cx, record, (&round, &request), candidate) {
-        Stream::Ready(candidate) => Some(with_slots(cx, record, (&round, &request), candidate)),
+        Stream::Ready(candidate) => Some(without_harm(cx, record, (&round, &request), candidate)),
         Stream::Awaited(what) => Some(Reason::HandoverPreparing { what }),
         Stream::Missing(why) => Some(refuse(cx, record, why)),
     }
@@ -299,14 +301,15 @@ fn asking() -> Reason {
     }
 }
 
-/// Continues with a candidate that has the logical slots.
-fn with_slots(
+/// Continues with a candidate that has the logical slots, and no damaged pages.
+fn without_harm(
     cx: &mut Context,
     record: &FailoverRecord,
     (round, request): (&peers::Round, &successor::Request),
     chosen: MemberName,
 ) -> Reason {
-    match logical_slots::keeper(cx, record, (round, request), chosen) {
+    let keeper = logical_slots::keeper(cx, record, (round, request), chosen);
+    match keeper.and_then(|keeper| damage::sound(cx, record, (round, request), keeper)) {
         Ok(candidate) => with_voters(cx, record, round, &candidate),
         Err(_) if record.candidate.is_none() && !round.is_complete() => asking(),
         Err(why) => refuse(cx, record, why),

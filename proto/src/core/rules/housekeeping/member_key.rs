@@ -122,6 +122,8 @@ fn member_record(cx: &Context) -> MemberRecord {
         trouble: cx.memory.trouble,
         awaits_clone: (cx.seen.job.as_ref()).is_some_and(|j| j.only_checks()),
         rewinding: (cx.seen.job.as_ref()).is_some_and(|j| matches!(j.job, Job::Rewind { .. })),
+        damaged: cx.seen.postgres.damaged,
+        scans: cx.seen.postgres.scans,
     }
 }
 

@@ -117,6 +117,23 @@ pub fn for_request(
     })
 }
 
+/// A fit member that is `acceptable`, if the request leaves the choice to us.
+pub fn another(
+    cx: &Context,
+    (round, request): (&Round, &Request),
+    acceptable: impl Fn(&MemberName) -> bool,
+) -> Option<MemberName> {
+    let instead = |name: &MemberName| {
+        let named = Request {
+            candidate: Some(name.clone()),
+            ..*request
+        };
+        for_request(cx, round, &named).ok()
+    };
+    let mut others = eligible(cx).filter(|name| request.candidate.is_none() && acceptable(name));
+    others.find_map(instead)
+}
+
 /// A member's status with the positions of our `pg_stat_replication`, where those are more recent.
 pub fn updated(cx: &Context, name: &MemberName, status: &PeerStatus) -> PeerStatus {
     let (mut position, mut replayed) = (

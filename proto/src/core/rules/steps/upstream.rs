@@ -2,12 +2,13 @@
 //! here, so that none can connect a standby to a leader with which it has not been compared (guarantees S3, S18).
 
 use super::by_hand;
-use crate::config::{StandbyCluster, Tags};
-use crate::core::judge::cascade;
-use crate::core::judge::election::is_near;
+use crate::config::{Choice, StandbyCluster, Tags};
+use crate::core::judge::election::{self, is_near};
 use crate::core::judge::tenure::Lock;
+use crate::core::judge::{cascade, damage};
 use crate::core::rules::context::Context;
 use crate::core::seen::{Job, RewindState, Upstream};
+use crate::dcs::{ClusterView, MemberRecord};
 use crate::ids::MemberName;
 use std::time::Duration;
 
@@ -214,10 +215,11 @@ pub fn target(cx: &Context, leader: &MemberName) -> Upstream {
 }
 
 /// The source of a clone: a member with the tag `clonefrom`, otherwise the leader. Members of our own site are
-/// preferred.
+/// preferred. A member with damaged pages is the last choice, because its clone would fail or have them, too.
 pub fn offers_copy(cx: &Context, leader: &MemberName) -> Option<MemberName> {
     let view = cx.view()?;
     let leaders_timeline = cx.member(leader)?.timeline;
+    let leader_is_sound = !damage::is_damaged(view, leader);
     let offers = view.members.iter().filter(|(name, entry)| {
         // Such a member may have diverged, and so would its copy. At worst it only lags, and the leader does its work.
         let timelines = entry.record.timeline.zip(leaders_timeline);
@@ -227,13 +229,16 @@ pub fn offers_copy(cx: &Context, leader: &MemberName) -> Option<MemberName> {
             && !is_on_another_timeline
             && entry.record.is_running()
             && entry.record.conn_url.is_some()
-            && Tags(entry.record.tags.clone()).clonefrom()
+            && !entry.record.damaged
+            && (Tags(entry.record.tags.clone()).clonefrom()
+                || (!leader_is_sound && may_stand_in(cx, view, name, &entry.record)))
     });
     let (here, elsewhere): (Vec<_>, Vec<_>) = offers
         .map(|(name, _)| name)
         .partition(|name| is_near(view, name, cx.settings.site.as_deref()));
     let lends = cx.member(leader)?.conn_url.is_some();
-    let leader_is_here = lends && is_near(view, leader, cx.settings.site.as_deref());
+    let leader_is_here =
+        lends && leader_is_sound && is_near(view, leader, cx.settings.site.as_deref());
     let offers = match here.is_empty() {
         true if leader_is_here => return Some(leader.clone()),
         true => elsewhere,
@@ -244,4 +249,19 @@ pub fn offers_copy(cx: &Context, leader: &MemberName) -> Option<MemberName> {
         Some(name) => Some((*name).clone()),
         None => lends.then(|| leader.clone()),
     }
+}
+
+/// Whether a standby without the tag `clonefrom` may replace the leader as the source. Guarantee S3: while `/sync` lists
+/// us, our clone counts as having our commits, which a standby may lack. While our server runs, it may get listed.
+fn may_stand_in(
+    cx: &Context,
+    view: &ClusterView,
+    name: &MemberName,
+    record: &MemberRecord,
+) -> bool {
+    let has_all = view.sync.lists(name) && election::quorum(view, &cx.settings.cluster) == 0;
+    let is_safe = !cx.alive() && (has_all || !view.sync.involves(&cx.settings.me));
+    record.replication_state.as_deref() == Some("streaming")
+        && !record.choices.contains(&Choice::Delayed)
+        && (is_safe || !election::sync_active(view, &cx.settings.cluster))
 }

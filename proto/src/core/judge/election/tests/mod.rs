@@ -62,6 +62,7 @@ fn switchover(leader: &str, candidate: Option<&str>) -> FailoverRecord {
         now: false,
         wait: false,
         drop_logical_slots: false,
+        accept_damage: false,
         leader: Some(leader.into()),
         candidate: candidate.map(Into::into),
         scheduled_at: None,
@@ -356,6 +357,7 @@ fn a_future_switchover_prefers_its_candidate_as_long_as_it_answers() {
                 now: false,
                 wait: false,
                 drop_logical_slots: false,
+                accept_damage: false,
                 leader: Some("A".into()),
                 candidate: Some("C".into()),
                 scheduled_at: Some(Schedule {
@@ -422,6 +424,7 @@ fn a_switchover_needs_a_synchronous_member() {
                 now: false,
                 wait: false,
                 drop_logical_slots: false,
+                accept_damage: false,
                 leader: Some("A".into()),
                 candidate: Some("C".into()),
                 scheduled_at: None,
