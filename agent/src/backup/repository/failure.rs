@@ -1,6 +1,7 @@
 //! Turns pgBackRest's error into one sentence that names the cause. The whole text may contain requests with keys, and
 //! bytes that a wrong passphrase has decrypted.
 
+use crate::postgres::fetch_wal::is_about_an_option;
 use garden_config::secret::Secret;
 
 const PASSPHRASE: &str =
@@ -81,13 +82,8 @@ pub(super) fn explain(said: &str, secrets: &[Secret]) -> String {
 /// Skips the warnings about options that this pgBackRest does not know. It prints them before it has read its log
 /// levels, and in newer versions to standard output, in front of its answer.
 pub(super) fn after_option_warnings(mut text: &str) -> &str {
-    let starts = [
-        "WARN: configuration file contains ",
-        "WARN: environment contains ",
-    ];
     while let Some((line, rest)) = text.split_once('\n')
-        && let line = line.trim_start_matches("P00").trim_start()
-        && starts.iter().any(|start| line.starts_with(start))
+        && is_about_an_option(line)
     {
         text = rest;
     }

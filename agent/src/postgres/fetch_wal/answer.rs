@@ -78,13 +78,14 @@ fn is_pgbackrest_error(line: &str) -> bool {
 }
 
 /// pgBackRest names each option that its version does not know, such as `checksum-page-error`.
-fn is_about_an_option(line: &str) -> bool {
+pub(crate) fn is_about_an_option(line: &str) -> bool {
+    let line = line.trim_start_matches("P00").trim_start();
     [
         "WARN: configuration file contains",
         "WARN: environment contains",
     ]
     .iter()
-    .any(|start| line.contains(start))
+    .any(|start| line.starts_with(start))
 }
 
 impl Reply {

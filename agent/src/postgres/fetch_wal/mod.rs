@@ -13,7 +13,7 @@ mod calls;
 mod patient;
 mod trial;
 
-pub(crate) use answer::Answer;
+pub(crate) use answer::{Answer, is_about_an_option};
 pub(crate) use calls::serve;
 pub use patient::{failing, failure, patient};
 pub(crate) use trial::{FILE, PATH, Source};
