@@ -22,8 +22,8 @@ const SERVERS: [&str; 4] = ["master", "volume", "filer", "s3"];
 /// How requests fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// Status 429, which pgBackRest before 2.57 does not repeat.
-    TooManyRequests,
+    /// Status 403, as for expired keys, which no pgBackRest repeats.
+    Forbidden,
     /// Status 503, which pgBackRest repeats for minutes.
     Unavailable,
     /// No response, also after the failure has ended.
@@ -189,7 +189,7 @@ impl S3 {
              http-request set-var(txn.fault) url,map_sub(faults)\n\
              http-request set-var(txn.hit) str(hit),map(hits)\n\
              http-request set-map(hits) hit yes if {{ var(txn.fault) -m found }}\n\
-             http-request return status 429 if {{ var(txn.fault) -m str TooManyRequests }}\n\
+             http-request return status 403 if {{ var(txn.fault) -m str Forbidden }}\n\
              http-request return status 503 if {{ var(txn.fault) -m str Unavailable }}\n\
              http-request tarpit if {{ var(txn.fault) -m str Silence }}\n"
         );

@@ -184,7 +184,7 @@ impl Scene {
     async fn withstands_everything(&self, kind: Kind) -> Result<()> {
         // pgBackRest repeats a 503 for longer than the tests' patience, and reports nothing meanwhile.
         for (failure, why) in [
-            (Failure::TooManyRequests, "429 (Too Many Requests)"),
+            (Failure::Forbidden, "403 (Forbidden)"),
             (Failure::Unavailable, "the archive does not respond"),
             (Failure::Silence, "the archive does not respond"),
         ] {
