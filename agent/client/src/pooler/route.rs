@@ -30,7 +30,8 @@ impl Route<'_> {
         if limit.is_zero() {
             return;
         }
-        let Some(address) = &pooler.probe else {
+        let can_log_in = self.user.mistake().is_none();
+        let Some(address) = pooler.probe.as_ref().filter(|_| can_log_in) else {
             return sleep(UNPROBED.min(limit)).await;
         };
         let routed = async {

@@ -22,7 +22,7 @@ const DATABASES: &str =
 const SHARED: &str = "UPDATE pg_authid SET rolpassword = NULL WHERE rolpassword IS NOT NULL;
     UPDATE pg_subscription SET subenabled = false, subslotname = NULL, subconninfo = 'host=/nonexistent'";
 
-/// Without a user mapping, not even a superuser can use a foreign server.
+/// Without a user mapping, not even a superuser can use a foreign server. The planner's statistics quote passwords.
 const EACH_DATABASE: &str = "DO $$ DECLARE mapping record; BEGIN
         FOR mapping IN SELECT CASE umuser WHEN 0 THEN 'PUBLIC' ELSE quote_ident(usename) END AS who, srvname FROM pg_user_mappings LOOP
             EXECUTE format('DROP USER MAPPING FOR %s SERVER %I', mapping.who, mapping.srvname);
@@ -30,6 +30,7 @@ const EACH_DATABASE: &str = "DO $$ DECLARE mapping record; BEGIN
         IF EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass('cron.job') AND attname = 'active') THEN
             UPDATE cron.job SET active = false;
         END IF;
+        DELETE FROM pg_statistic WHERE starelid = ANY ('{pg_authid, pg_subscription, pg_user_mapping}'::regclass[]);
     END $$";
 
 const PREPARED: &str =
@@ -91,6 +92,7 @@ pub async fn detach(server: &Private, after: Option<&Path>) -> Result<Vec<String
         .batch_execute("VACUUM FULL pg_authid, pg_subscription")
         .await?;
     in_each_database(server, EACH_DATABASE).await?;
+    in_each_database(server, "VACUUM FULL pg_user_mapping, pg_statistic").await?;
     if let Some(script) = after {
         programs.doing(format!("running {}", script.display()));
         let psql = server.psql(&server.superuser());
@@ -100,7 +102,6 @@ pub async fn detach(server: &Private, after: Option<&Path>) -> Result<Vec<String
         let done = programs.run(psql).await;
         done.with_context(|| format!("{} has failed, or has not committed", script.display()))?;
         programs.doing("removing the originals of the masked values");
-        masking::await_script(&client).await?;
         for name in super::examine::texts(&client, DATABASES).await? {
             let cleaned = masking::remove_originals(&session(server, &name).await?).await;
             let empty = cleaned.with_context(|| format!("in database {name}"))?;

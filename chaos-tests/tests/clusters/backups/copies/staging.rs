@@ -258,6 +258,10 @@ fn no_original_of_a_masked_value_stays_in_a_view_or_a_file() {
         let (leader, dir) = (whole(&cluster).await?, new_directory(&cluster, "staging")?);
         let past = "CREATE TABLE people AS SELECT 'Secret' || 'Name' || n AS name FROM generate_series(1, 50) n; CREATE INDEX ON people (name);
             CREATE TABLE cards AS SELECT 1 AS id, name FROM people; CREATE TABLE notes AS TABLE people; ANALYZE;
+            CREATE TABLE outbox WITH (autovacuum_enabled = off) AS TABLE people; DELETE FROM outbox;
+            CREATE FUNCTION plain(text) RETURNS text IMMUTABLE LANGUAGE sql AS 'SELECT lower($1)';
+            CREATE FUNCTION sorted(text) RETURNS text IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN plain($1); END';
+            SELECT 'CREATE INDEX ON people (sorted(name))' WHERE current_setting('server_version_num')::int < 170000 \\gexec
             CREATE FUNCTION names() RETURNS SETOF text LANGUAGE plpgsql AS 'BEGIN RETURN QUERY TABLE inner_view; END';
             CREATE MATERIALIZED VIEW outer_view AS SELECT names() WITH NO DATA; CREATE MATERIALIZED VIEW inner_view AS TABLE people;
             REFRESH MATERIALIZED VIEW outer_view;
@@ -282,6 +286,29 @@ fn no_original_of_a_masked_value_stays_in_a_view_or_a_file() {
             leader,
             &format!("grep -rls SecretName {}/data; true", dir.display()),
         )?;
+        ensure!(found.is_empty(), "{found}");
+        Ok(())
+    });
+}
+
+#[test]
+fn no_password_stays_in_a_file_without_a_script() {
+    cluster_test("copy_staging_passwords", async {
+        let cluster = backed_up(builder(1)?).await?;
+        let (leader, dir) = (whole(&cluster).await?, new_directory(&cluster, "staging")?);
+        let past = "CREATE FOREIGN DATA WRAPPER wrapper; CREATE SERVER other FOREIGN DATA WRAPPER wrapper;
+            CREATE USER MAPPING FOR PUBLIC SERVER other OPTIONS (password 'Production1');
+            CREATE USER MAPPING FOR postgres SERVER other OPTIONS (password 'Production1');
+            CREATE SUBSCRIPTION a CONNECTION 'password=Production2' PUBLICATION a WITH (connect = false);
+            CREATE SUBSCRIPTION b CONNECTION 'password=Production2' PUBLICATION b WITH (connect = false); ANALYZE";
+        run_in(&cluster, leader, "postgres", past)?;
+        archive_all(leader).await?;
+        let staging = Staging::beside(&cluster, &dir);
+        let command = staging.command("staging.yml", "--data-dir data")?;
+        shell(leader, &format!("({command} >log 2>&1 &)"))?;
+        staging.password().await?;
+        let search = format!("grep -rls 'Production[12]' {}/data; true", dir.display());
+        let found = shell(leader, &search)?;
         ensure!(found.is_empty(), "{found}");
         Ok(())
     });
