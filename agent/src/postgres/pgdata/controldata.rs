@@ -193,12 +193,14 @@ pub fn parse(text: &str) -> Result<Control, ControlError> {
             .map_err(|_| ControlError::Missing(name))
     };
     let checksums = number("Data page checksum version")?;
+    let redo = lsn("Latest checkpoint's REDO location")?;
     let data = ControlData {
         system_id: SystemId(number("Database system identifier")?),
         state: state(field("Database cluster state")?),
         timeline: timeline("Latest checkpoint's TimeLineID")?,
-        checkpoint: lsn("Latest checkpoint location")?,
-        redo: lsn("Latest checkpoint's REDO location")?,
+        // Newer versions of pgBackRest restore 0/DEAD here, so that no server starts without `backup_label`.
+        checkpoint: lsn("Latest checkpoint location")?.max(redo),
+        redo,
         checkpoint_end: None,
         min_recovery_end: lsn("Minimum recovery ending location")?,
         min_recovery_timeline: timeline("Min recovery ending loc's timeline")?,
@@ -323,6 +325,12 @@ Data page checksum version:           1
             parse(&later).expect("later"),
             parse(SAMPLE).expect("complete")
         );
+    }
+
+    #[test]
+    fn a_backup_without_its_checkpoint_is_at_its_redo_point() {
+        let restored = parse(&SAMPLE.replace("0/1511A88", "0/DEAD")).expect("complete");
+        assert_eq!(restored.data.checkpoint, Lsn(0x0151_1A50));
     }
 
     #[test]
