@@ -132,6 +132,7 @@ impl Driver {
             // find its slot in use.
             advancing.stop.cancel();
         }
+        self.shared.clean_stop.send_replace(Default::default());
         let cancel = CancellationToken::new();
         let bootstrap = matches!(job, Job::Bootstrap);
         self.running = Some(Running {

@@ -4,6 +4,7 @@
 use super::connect::hosts;
 use super::context::PgContext;
 use super::driver::Driver;
+use super::jobs::clean_stop;
 use super::jobs::cut_off;
 use super::jobs::lost;
 use super::observe::archiver;
@@ -15,7 +16,7 @@ use super::shared::{ProcessSet, Shared};
 use crate::guardian::{GuardianClient, GuardianEvent};
 use proto::core::decision::WantedConf;
 use proto::core::judge::slots::SlotPlan;
-use proto::core::seen::{Job, Led, Upstream, WalSender};
+use proto::core::seen::{CleanStop, Job, Led, Upstream, WalSender};
 use proto::dcs::ClusterView;
 use proto::ids::{Epoch, JobId, MemberName};
 use proto::time::MonoTime;
@@ -99,6 +100,7 @@ impl Postgres {
             hosts: watch::Sender::default(),
             unchecked_reinit: watch::Sender::default(),
             last_trial: watch::Sender::default(),
+            clean_stop: watch::Sender::new(CleanStop::Checking),
             events,
             files: Mutex::new(()),
         });
@@ -108,6 +110,7 @@ impl Postgres {
         tokio::spawn(health::watch(shared.clone(), stop.clone()));
         tokio::spawn(lookups::watch(shared.clone(), stop.clone()));
         tokio::spawn(archiver::watch(shared.clone(), stop.clone()));
+        tokio::spawn(clean_stop::examine(shared.clone()));
         tokio::spawn(lost::expire(shared.ctx.clone(), stop.clone()));
         tokio::spawn(Driver::new(shared.clone(), pace.clone()).run(inbox, stop.clone()));
         (

@@ -38,6 +38,7 @@ struct Conditioned {
 
 const UNATTENDED: Conditions = Conditions {
     damage: [None; 3],
+    unlogged: false,
     checkpoint: 0,
     distant: None,
     unattended: true,

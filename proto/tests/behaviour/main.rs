@@ -6,6 +6,7 @@ extern crate garden_proto as proto;
 mod auto_reinit;
 mod bootstrap;
 mod callbacks;
+mod clean_stop;
 mod cloning;
 mod damage;
 mod failsafe;

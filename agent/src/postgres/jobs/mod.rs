@@ -3,13 +3,14 @@
 //! * Creating and removing data: `bootstrap`, `clone`, `rewind`, [`wipe`]. `lost` first saves diverged WAL, and
 //!   `replace` the member's own files. `source_check` precedes every removal for a clone.
 //! * Changing the server's state: `start`, `stop`, `promote`, `follow`, [`copy_slots`].
-//! * Steps that also run outside a job: `reload`, `cut_off`, `gaps`.
+//! * Steps that also run outside a job: `reload`, `cut_off`, `gaps`, `clean_stop`.
 //!
 //! The other modules are steps and checks of these jobs.
 
 pub(crate) mod archive;
 pub(crate) mod blockers;
 pub(crate) mod bootstrap;
+pub(crate) mod clean_stop;
 pub(crate) mod clone;
 mod config_copies;
 pub mod copy_slots;

@@ -89,6 +89,9 @@ pub(crate) async fn run(job: &JobCx, stop: &Stop, why: StopReason) -> Result<Job
     if why == StopReason::DemoteCluster && shutdown.is_some() {
         archive::last_segment(job).await?;
     }
+    if why == StopReason::Shutdown && shutdown.is_some() {
+        super::clean_stop::note(job.ctx()).await;
+    }
     Ok(JobEnd::Stopped { shutdown })
 }
 

@@ -62,7 +62,7 @@ async fn tables(ctx: &PgContext, database: u32) -> Option<Vec<String>> {
 
 /// The OIDs of the databases with an initialization fork, which only unlogged relations have (PostgreSQL manual,
 /// "Database File Layout"). Most clusters have none, and so need no login.
-fn databases(data_dir: &Path) -> Vec<u32> {
+pub(super) fn databases(data_dir: &Path) -> Vec<u32> {
     let entries = |dir: PathBuf| {
         let listed = std::fs::read_dir(dir).into_iter().flatten().flatten();
         listed.map(|entry| entry.path())

@@ -193,6 +193,7 @@ pub async fn sample(ctx: &PgContext, state: &mut ProbeState) -> LocalPostgres {
         stored_grant: KeptTime::now(cut_off.stored_grant),
         unguarded: false,
         awaits_advance: disk.as_ref().is_some_and(|disk| disk.awaits_advance),
+        clean_stop: Default::default(),
         last_reinit: disk.as_ref().map(|d| d.last_reinit).unwrap_or_default(),
         damaged: ctx.damage.is_confirmed(),
         scans: ctx.damage.is_open(),

@@ -122,6 +122,7 @@ pub(crate) async fn sampler(shared: Arc<Shared>, pace: Arc<Pace>, stop: Cancella
             );
         }
         (sample.unguarded, was_refused) = (refusal.is_some(), refusal.is_some());
+        sample.clean_stop = *shared.clean_stop.borrow();
         let sample = Arc::new(sample);
         shared.ctx.lost.note(&shared.ctx, &sample).await;
         crash.note(&sample);

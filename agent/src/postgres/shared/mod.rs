@@ -108,6 +108,8 @@ pub(crate) struct Shared {
     pub unchecked_reinit: watch::Sender<Option<u64>>,
     /// The result of the last trial backup.
     pub last_trial: watch::Sender<Option<Trial>>,
+    /// See [`proto::core::seen::LocalPostgres::clean_stop`].
+    pub clean_stop: watch::Sender<proto::core::seen::CleanStop>,
     /// Reports to the HA loop.
     pub events: mpsc::Sender<PgEvent>,
     /// Serializes writes to the configuration files and the state file, which a job and a short task may attempt at the

@@ -10,6 +10,7 @@ mod refusals;
 mod settings;
 mod several_etcds;
 mod starts;
+mod unlogged;
 
 use anyhow::{Result, ensure};
 use chaos_tests::binaries::server_account;

@@ -53,7 +53,7 @@ fn the_first_callback_finds_the_leader() {
 }
 
 #[test]
-fn the_log_names_the_unlogged_tables_that_a_stop_has_emptied() {
+fn the_log_names_the_unlogged_tables_that_a_recovery_has_emptied() {
     cluster_test("verdict_unlogged", async {
         let cluster = prepared(1, json!({}))?;
         start(&cluster).await?;
@@ -65,6 +65,7 @@ fn the_log_names_the_unlogged_tables_that_a_stop_has_emptied() {
         member.sql_until("SELECT count(*) FROM cache", "1").await?;
         member.stop_agent()?;
         ensure!(!member.log_since(0).contains("unlogged tables"));
+        shell(&member.data_dir(), "touch standby.signal")?;
         member.start()?;
         member.logs("unlogged tables are empty, because this primary has started in recovery: postgres.public.cache").await?;
         member.sql_until("SELECT count(*) FROM cache", "0").await

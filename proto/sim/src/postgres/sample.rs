@@ -29,7 +29,12 @@ impl World {
             0
         };
         let known = tli > 1 && node.wal_unreadable == 0 && !self.has(Mutation::TimelineNumberOnly);
+        let is_new = node.agent.as_ref().is_none_or(|agent| agent.next_job == 0);
         LocalPostgres {
+            clean_stop: match self.conditions.unlogged && is_new {
+                true => proto::core::seen::CleanStop::Last,
+                false => proto::core::seen::CleanStop::Unknown,
+            },
             last_reinit: node.last_reinit,
             unguarded: node.pg.unguarded && matches!(process, Process::Alive { .. }),
             awaits_advance: false,

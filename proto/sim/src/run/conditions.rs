@@ -6,6 +6,9 @@ use crate::damage::Damage;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Conditions {
+    /// There are unlogged tables, so a cleanly stopped leader tries to continue its timeline. Nothing tells its agent of
+    /// a reverted disk.
+    pub unlogged: bool,
     /// How long a checkpoint takes when all buffers are dirty. Recovery, replay and copies grow with it. Zero for a
     /// small database.
     pub checkpoint: T,
@@ -41,6 +44,7 @@ impl Conditions {
         };
         let distant = (rng.usize(0..nodes), [40, 170, 300][rng.usize(0..3)] * MS);
         Self {
+            unlogged: false,
             checkpoint: seconds * SEC,
             distant: (nodes > 1 && rng.u32(0..12) == 0).then_some(distant),
             unattended: true,

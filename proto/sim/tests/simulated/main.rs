@@ -25,6 +25,7 @@ mod slots;
 mod slow_host;
 mod source_check;
 mod unlisted;
+mod unlogged;
 mod voters;
 
 /// A run allocates a few hundred thousand small pieces and frees them on the same thread.

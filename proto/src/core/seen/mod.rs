@@ -1,6 +1,7 @@
 //! What is known: what a member sees at one moment, and what it remembers. Plain data.
 
 mod auto_reinit;
+mod clean_stop;
 mod jobs;
 mod leftover;
 mod memory;
@@ -13,6 +14,7 @@ mod remembered;
 mod requests;
 
 pub use auto_reinit::*;
+pub use clean_stop::*;
 pub use jobs::*;
 pub use leftover::*;
 pub use memory::*;

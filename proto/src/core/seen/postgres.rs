@@ -421,6 +421,9 @@ pub struct LocalPostgres {
     /// A checksum failure has been neither confirmed nor ruled out yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub scans: bool,
+    /// Whether a stopped primary may continue its timeline.
+    #[serde(default, skip_serializing_if = "super::CleanStop::is_unknown")]
+    pub clean_stop: super::CleanStop,
     /// A primary runs its crash recovery. Unlike [`Sql::Rejecting`], this excludes a shutdown.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub recovers: bool,

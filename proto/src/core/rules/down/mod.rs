@@ -2,6 +2,7 @@
 
 pub mod closed;
 mod restart;
+mod resume;
 mod upgraded;
 
 use super::context::Context;
@@ -199,8 +200,10 @@ fn rejoin(cx: &mut Context, leader: &MemberName) -> Reason {
 
 /// There is no leader: start in recovery, so that our WAL position can be compared with those of the other members.
 fn nobody_leads(cx: &mut Context) -> Reason {
-    let first = handover::waits_for_successor(cx).or_else(|| upgraded::claim_before_start(cx));
-    first.unwrap_or_else(|| start_alone(cx))
+    handover::waits_for_successor(cx)
+        .or_else(|| upgraded::claim_before_start(cx))
+        .or_else(|| resume::claim_before_start(cx))
+        .unwrap_or_else(|| start_alone(cx))
 }
 
 fn start_alone(cx: &mut Context) -> Reason {

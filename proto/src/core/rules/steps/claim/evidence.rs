@@ -4,7 +4,8 @@ use crate::core::judge::election::{Elected, Proof};
 use crate::core::judge::tenure::Lock;
 use crate::core::judge::{cut_offs, failsafe};
 use crate::core::rules::context::Context;
-use crate::core::rules::steps::{epochs, fence, outdated};
+use crate::core::rules::steps::peers::Round;
+use crate::core::rules::steps::{epochs, fence, older_data, outdated};
 use crate::core::seen::{ControlData, ControlState, SqlSample};
 use crate::dcs::{Initialize, RecordState};
 use crate::ids::{MemberName, SystemId};
@@ -52,6 +53,37 @@ impl Complete {
 
     pub fn after_upgrade(cx: &Context) -> Option<Self> {
         is_first_start(cx)?.then_some(Self(Proof::LedLast))
+    }
+
+    /// We have released the lock exactly where our WAL ends, and neither etcd nor a member in `round` knows of anything
+    /// later. Taking the lock fails if `/record` changes meanwhile.
+    pub fn after_clean_stop(cx: &Context, round: &Round) -> Option<Self> {
+        let (view, control) = (cx.view()?, cx.seen.postgres.control.as_ref()?);
+        let (record, end) = (&view.record.as_ref()?.record, control.checkpoint_end?);
+        let released = record.state == RecordState::Released
+            && record.owner == cx.settings.me
+            && record.final_position == Some((control.timeline, end))
+            && view.initialize == Some(Initialize::System(control.system_id))
+            && view.failover.is_none();
+        let is_untouched = control.state == ControlState::ShutDown
+            && !cx.seen.postgres.signal_file
+            && !older_data::is_forked(cx)
+            && !older_data::is_end_unknown(cx)
+            && older_data::missing_on_disk(cx, None).is_none();
+        let mut statuses = round.answers().values().filter_map(|a| a.status.as_ref());
+        let is_superseded = statuses.any(|status| {
+            let reached = status.timeline.unwrap_or(control.timeline);
+            status.is_primary
+                || status.etcd_outdated
+                || status.epoch > record.epoch
+                || (reached, status.position) > (control.timeline, end)
+        });
+        let is_latest = outdated::knows_cluster(cx)
+            && epochs::highest_epoch(cx) <= record.epoch
+            && Some(control.timeline) >= view.highest_timeline();
+        let has_primary = cx.is_native() && cx.settings.cluster.standby_cluster.is_none();
+        (released && is_untouched && is_latest && !is_superseded && has_primary)
+            .then_some(Self(Proof::LedLast))
     }
 }
 
