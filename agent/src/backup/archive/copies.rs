@@ -5,6 +5,7 @@ use crate::postgres::pgdata::unarchived::Unarchived;
 use proto::archive::{Ledger, WalFile};
 use std::collections::BTreeSet;
 use std::io;
+use std::sync::Once;
 use std::time::Duration;
 
 /// A working archiver is done with a segment within this time, so younger ones of the current timeline are not copied.
@@ -79,20 +80,29 @@ pub(super) fn adjust(
         .collect())
 }
 
-/// Removes obsolete copies, and the newest ones beyond `limit` bytes or on a crowded disk, unless they are pinned.
-/// Returns the others.
+/// Removes obsolete copies, and the newest ones beyond `limit` bytes or on a crowded disk. Returns the others.
+///
+/// A pinned copy stays until it is settled, also if the agents do not know that they owe it. The worst case: it never is,
+/// and takes a part of `limit` until the operator deletes it.
 pub(super) fn evict(
     files: &Unarchived,
     ledger: &Ledger,
     limit: u64,
     is_obsolete: impl Fn(&WalFile) -> bool,
 ) -> io::Result<BTreeSet<WalFile>> {
-    let (obsolete, mut copied): (BTreeSet<_>, BTreeSet<_>) =
+    static WARNED: Once = Once::new();
+    let mut pinned = files.pinned()?;
+    pinned.retain(|file| !ledger.is_settled(*file));
+    let (mut obsolete, mut copied): (BTreeSet<_>, BTreeSet<_>) =
         files.copied(ledger).into_iter().partition(is_obsolete);
+    for file in obsolete.extract_if(.., |file| pinned.contains(file)) {
+        WARNED.call_once(|| warn_of_copies(files));
+        copied.insert(file);
+    }
     for file in obsolete {
         files.remove(&ledger.name(file))?;
     }
-    let mut spare = &copied - &files.pinned()?;
+    let mut spare = &copied - &pinned;
     while (copied.len() as u64 * ledger.segment_bytes() > limit || !files.has_room(0))
         && let Some(file) = spare.pop_last()
     {
@@ -108,11 +118,15 @@ pub(super) fn retire(files: &Unarchived, is_off: bool) -> io::Result<()> {
     if is_off || files.copied(&Ledger::default()).is_empty() {
         return files.clear();
     }
+    warn_of_copies(files);
+    Ok(())
+}
+
+fn warn_of_copies(files: &Unarchived) {
     tracing::warn!(
         "{} has WAL that the archive may lack: archive it by hand, and delete it",
         files.copies.display()
     );
-    Ok(())
 }
 
 #[cfg(test)]
@@ -121,12 +135,13 @@ mod tests {
     use proto::ids::SystemId;
     use std::fs;
 
-    #[test]
-    fn a_copy_whose_original_is_given_up_outlasts_a_lack_of_space() {
-        let root = tempfile::tempdir().expect("a temporary directory");
-        let (wal, name) = (root.path().join("data/pg_wal"), |n: u32| {
-            format!("00000001{n:016X}")
-        });
+    fn name(number: u32) -> String {
+        format!("00000001{number:016X}")
+    }
+
+    /// Copies of the segments 1 and 2, of which the second is pinned.
+    fn copies(root: &tempfile::TempDir) -> (Unarchived, Ledger) {
+        let wal = root.path().join("data/pg_wal");
         fs::create_dir_all(wal.join("archive_status")).expect("created");
         for file in [
             name(1),
@@ -140,8 +155,43 @@ mod tests {
         let are_owed = files.copy_all(ledger.clone(), None, u64::MAX);
         assert!(!are_owed.expect("copied"), "no primary has reported");
         files.copy(&name(1)).expect("copied");
-        let kept = evict(&files, &ledger, 0, |_| false).expect("evicted");
-        let kept: Vec<_> = kept.into_iter().map(|file| ledger.name(file)).collect();
-        assert_eq!(kept, [name(2)]);
+        (files, ledger)
+    }
+
+    #[test]
+    fn a_copy_whose_original_is_given_up_stays_until_it_is_archived() {
+        // The disk lacks space, or the agents do not know that they owe the files.
+        for (limit, is_obsolete) in [(0, false), (u64::MAX, true)] {
+            let root = tempfile::tempdir().expect("a temporary directory");
+            let (files, mut ledger) = copies(&root);
+            let kept = evict(&files, &ledger, limit, |_| is_obsolete).expect("evicted");
+            let names: Vec<_> = kept.iter().map(|file| ledger.name(*file)).collect();
+            assert_eq!(names, [name(2)]);
+            kept.iter().for_each(|file| ledger.settle(*file, *file));
+            evict(&files, &ledger, limit, |_| true).expect("evicted");
+            assert!(files.copied(&ledger).is_empty());
+        }
+    }
+
+    #[test]
+    fn such_a_copy_outlasts_the_end_of_archiving_and_of_its_cluster() {
+        let ends: [fn(&Unarchived) -> io::Result<()>; 2] = [
+            |files| retire(files, true),
+            |files| {
+                let mut other = Ledger::new(SystemId(8), 1 << 20);
+                files.record(&mut other, &proto::wal::TimelineHistory::first(), None)
+            },
+        ];
+        for end in ends {
+            let root = tempfile::tempdir().expect("a temporary directory");
+            let (files, ledger) = copies(&root);
+            end(&files).expect("ended");
+            assert!(files.copied(&ledger).is_empty());
+            let left = fs::read_dir(files.copies.with_extension("left")).expect("listed");
+            let left =
+                left.flat_map(|dir| fs::read_dir(dir.expect("read").path()).expect("listed"));
+            let left: Vec<_> = left.map(|file| file.expect("read").file_name()).collect();
+            assert_eq!(left, [name(2).as_str()]);
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! Checks for `garden.auto_reinit` that nothing exists on this member alone. A check that cannot be made fails.
 
 use super::archive;
-use super::lost::Found;
+use super::lost::{self, Found};
 use crate::postgres::context::chain;
 use crate::postgres::pgdata::unarchived::Unarchived;
 use crate::postgres::pgdata::{self, controldata};
@@ -17,7 +17,8 @@ pub(super) async fn check(job: &JobCx, found: &Found) -> Result<(), JobError> {
         let noted = job.blocking(move || Ok(pgdata::auto_reinit::before_rewind(&dir)));
         return noted.await?.map_err(JobError::other);
     }
-    is_saved(job, found).await.map_err(JobError::other)
+    is_saved(job, found).await.map_err(JobError::other)?;
+    lost::last_wal::save(job).await
 }
 
 /// Whether all that only this member has is saved outside the data directory, or why not.

@@ -1,7 +1,7 @@
 //! `DATA_DIR.garden/unarchived`: the ledger of the archive, and copies of the WAL that the archive lacks. PostgreSQL
 //! overwrites recycled segments, so hard links would not do. All functions do blocking I/O.
 
-use super::files::{copy_durably, has_room, remove_durably, write_durably};
+use super::files::{copy_durably, has_room, remove_durably, sync_parent, write_durably};
 use super::wal_end;
 use proto::archive::{Ledger, WalFile};
 use proto::wal::{Lsn, Timeline, TimelineHistory};
@@ -68,12 +68,37 @@ impl Unarchived {
             .create(&self.copies)
     }
 
-    /// Removes the ledger and the copies.
+    /// Removes the ledger and the copies, except that pinned ones are left to the operator.
     pub fn clear(&self) -> io::Result<()> {
+        let text = fs::read(self.copies.join(LEDGER)).unwrap_or_default();
+        let stored: Stored = serde_json::from_slice(&text).unwrap_or_default();
+        for file in &stored.pinned {
+            self.leave(&stored.ledger.name(*file))?;
+        }
         match self.copies.exists() {
             true => fs::remove_dir_all(&self.copies),
             false => Ok(()),
         }
+    }
+
+    /// Moves a pinned copy that no agent will archive to `unarchived.left`. Its name may come to stand for other WAL, so
+    /// each minute has its own directory.
+    fn leave(&self, name: &str) -> io::Result<()> {
+        let from = self.copies.join(name);
+        if !from.try_exists()? {
+            return Ok(());
+        }
+        let dir = self.copies.with_extension("left");
+        let dir = dir.join(crate::clock::wall().0.div_euclid(60_000).to_string());
+        DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
+        let to = dir.join(name);
+        fs::rename(from, &to)?;
+        to.ancestors().take(3).try_for_each(sync_parent)?;
+        tracing::warn!(
+            "no agent will archive {}, which may exist nowhere else: archive it by hand if you need it, and delete it",
+            to.display()
+        );
+        Ok(())
     }
 
     fn update(&self, change: impl FnOnce(&mut Stored) -> io::Result<()>) -> io::Result<()> {
@@ -114,7 +139,10 @@ impl Unarchived {
                 .into_iter()
                 .filter(|file| replaced.contains(&file.timeline))
             {
-                self.remove(&ledger.name(file))?;
+                match stored.pinned.remove(&file) {
+                    true => self.leave(&ledger.name(file))?,
+                    false => self.remove(&ledger.name(file))?,
+                }
             }
             ledger.merge(&stored.ledger);
             if let Some(position) = writes {
@@ -295,6 +323,10 @@ impl Unarchived {
         let are_owed = needed.iter().all(|file| ledger.tracks(file.timeline));
         self.update(|stored| {
             stored.pinned.extend(&needed);
+            // The pins need the size of a segment for their names.
+            if !needed.is_empty() && stored.ledger == Ledger::default() {
+                stored.ledger.clone_from(&ledger);
+            }
             Ok(())
         })?;
         let lacking = &needed - &copied;

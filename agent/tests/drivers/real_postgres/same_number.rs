@@ -3,7 +3,7 @@
 use crate::postgres::{Node, TIMEOUT, as_postgres, clone_of, primary};
 use garden_agent::postgres::connect::lineage;
 use proto::core::judge::remedy::divergence::{self, Diverged, Divergence};
-use proto::core::seen::{Job, JobEnd, StopMode, StopReason, Upstream};
+use proto::core::seen::{Job, JobEnd, Process, StopMode, StopReason, Upstream};
 use proto::ids::Epoch;
 use proto::wal::Timeline;
 use std::cmp::Ordering;
@@ -116,4 +116,63 @@ fn a_timeline_that_began_later_is_rewound() {
 #[test]
 fn a_timeline_that_began_at_the_same_position_is_rewound() {
     as_postgres(rewinds(24388, Ordering::Equal));
+}
+
+/// `b` has a commit on its own timeline 2, which cannot be told from the leader's, because the leader has removed the first
+/// segment. `b` is stopped, is a standby, or is a standby that has crashed.
+async fn auto_reinit_saves_the_commit(port: u16, runs: bool, crashes: bool) {
+    const ROW: &str = "a row that only this member has";
+    let mut a = primary("a", port, "").await;
+    a.query("CREATE TABLE a (n int); CREATE TABLE b (n int, t text)")
+        .await;
+    let mut b = Node::with_cluster("b", port + 1, "", |it| it.native.auto_reinit = true);
+    assert_eq!(b.job(clone_of(&a)).await, JobEnd::Done);
+    b.streams_from(&a).await;
+    stop(&mut a).await;
+    promote(&mut b).await;
+    b.query(&format!("INSERT INTO b VALUES (2, '{ROW}')")).await;
+    b.query("SELECT pg_switch_wal()").await;
+    stop(&mut b).await;
+    if runs {
+        start(&mut b, Upstream::None).await;
+    }
+    if crashes {
+        b.guardian.fence().expect("killed");
+        b.sample(|pg| pg.process == Process::Gone).await;
+    }
+    start(&mut a, Upstream::None).await;
+    promote(&mut a).await;
+    let first = "SELECT min(name) FROM pg_ls_waldir() WHERE name ~ '^00000002[0-9A-F]{16}$'";
+    let first = a.query(first).await.expect("a segment");
+    let mut c = Node::new("c", port + 2, "");
+    assert_eq!(c.job(clone_of(&a)).await, JobEnd::Done);
+    c.streams_from(&a).await;
+    std::fs::remove_file(a.data().join("pg_wal").join(&first)).expect("removed");
+
+    let reinit = Job::Reinitialize {
+        source: a.upstream(),
+        follow: a.upstream(),
+        basebackup_only: false,
+        request: None,
+        second_copies: vec![c.upstream()],
+    };
+    assert_eq!(b.job(reinit).await, JobEnd::Done);
+    let mut grep = std::process::Command::new("grep");
+    let saved = grep.args(["-rq", ROW]).arg(b.root.join("data.garden/lost"));
+    assert!(saved.status().expect("grep").success(), "the row is gone");
+}
+
+#[test]
+fn an_automatic_reinit_saves_the_lookalike_timeline_of_a_standby() {
+    as_postgres(auto_reinit_saves_the_commit(24910, true, false));
+}
+
+#[test]
+fn an_automatic_reinit_saves_the_lookalike_timeline_of_a_stopped_primary() {
+    as_postgres(auto_reinit_saves_the_commit(24914, false, false));
+}
+
+#[test]
+fn an_automatic_reinit_saves_the_lookalike_timeline_of_a_crashed_standby() {
+    as_postgres(auto_reinit_saves_the_commit(24918, true, true));
 }

@@ -1,6 +1,7 @@
-//! `gardenctl reinit` removes nothing before the clone is known to be possible (S7).
+//! No data is removed before its clone is known to be possible, or before its last WAL is saved (S7).
 
 use crate::networked::{Fixture, scene};
+use crate::verdicts::shell;
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use std::os::unix::fs::FileExt;
@@ -107,5 +108,48 @@ fn a_standby_serves_reads_during_the_check_and_ends_it_to_become_the_leader() {
         ensure!(code == Some(1) && token.exists(), "{said}");
         ensure!(said.contains("was cancelled"), "{said}");
         Ok(())
+    });
+}
+
+/// node2 is promoted by hand where node1 later is, and returns when node1 has removed that WAL.
+#[test]
+fn an_automatic_reinit_saves_the_commits_of_a_lookalike_timeline() {
+    let parameters = json!({"wal_keep_size": "48MB", "min_wal_size": "32MB"});
+    let dynamic = json!({"garden": {"auto_reinit": true, "auto_reinit_after": 3},
+        "postgresql": {"use_slots": false, "parameters": parameters}});
+    scene(3, dynamic, async |scene| {
+        let (leader, stray, third) = (scene.member(0)?, scene.member(1)?, scene.member(2)?);
+        third.stop_agent()?;
+        stray.edit(&json!({"tags": {"nofailover": true}}))?;
+        stray.stop_agent()?;
+        stray.start()?;
+        stray.streams_from(leader.postgres_port).await?;
+        leader.stop_agent()?;
+        stray.stop_agent()?;
+        let bin = scene.cluster.binaries().postgres.display();
+        let promote = format!(
+            "mv standby.signal recovery.signal; echo \"CREATE TABLE t AS SELECT 'only-' || 'here'\" | \
+             {bin}/postgres --single -D . -c restore_command=false -c archive_mode=off postgres"
+        );
+        shell(&stray.data_dir(), &promote)?;
+        leader.start()?;
+        scene.writes_on(&[0]).await?;
+        third.start()?;
+        third.streams_from(leader.postgres_port).await?;
+        let history = "pg_wal/00000002.history";
+        let [ours, theirs] = [stray, leader].map(|member| member.data_dir().join(history));
+        ensure!(std::fs::read(ours)? == std::fs::read(theirs)?);
+        let switch = "SELECT pg_logical_emit_message(false, 'x', 'x'); SELECT pg_switch_wal()";
+        for _ in 0..6 {
+            leader.sql(switch).await?;
+            let end = leader.sql("SELECT pg_current_wal_flush_lsn()").await?;
+            let has_all = format!("SELECT pg_last_wal_receive_lsn() >= '{end}'");
+            third.sql_until(&has_all, "t").await?;
+        }
+        leader.sql("CHECKPOINT").await?;
+        stray.start()?;
+        stray.logs("reinitializing automatically").await?;
+        stray.logs("pg_basebackup done").await?;
+        shell(&stray.dir, "grep -rq only-here data.garden/lost")
     });
 }

@@ -1,10 +1,11 @@
 //! Saves and counts diverged WAL before a rewind or a reinitialization discards it.
 //!
 //! `segments` finds the WAL, `copy` saves it, `count` reads it, `names` names its tables, and `store` keeps a report on
-//! each divergence.
+//! each divergence. `last_wal` saves WAL that cannot be compared.
 
 mod copy;
 mod count;
+pub(super) mod last_wal;
 mod names;
 mod segments;
 mod store;

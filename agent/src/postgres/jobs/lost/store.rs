@@ -151,8 +151,8 @@ impl Lost {
     }
 }
 
-/// Reads all reports on discarded WAL. A directory without a readable report remains from an interrupted save, and is
-/// removed after `days`.
+/// Reads all reports on discarded WAL. A directory without a readable report has the last WAL before an automatic
+/// reinit, or remains from an interrupted save. It is removed after `days`.
 fn read_all(root: &Path, days: u64) -> Vec<Tail> {
     let mut tails = Vec::new();
     for entry in fs::read_dir(root).into_iter().flatten().flatten() {
@@ -165,7 +165,7 @@ fn read_all(root: &Path, days: u64) -> Vec<Tail> {
         match tail {
             Some(tail) if name_of(&tail) == found => tails.push(tail),
             _ if ours && age().is_some_and(|age| age.as_secs() / 86_400 >= days.max(1)) => {
-                // Ignore errors: the removal is tried again when the agent next starts.
+                // Ignore errors: the removal is tried again.
                 let _ = fs::remove_dir_all(entry.path());
             }
             _ => {}
@@ -175,7 +175,7 @@ fn read_all(root: &Path, days: u64) -> Vec<Tail> {
     tails
 }
 
-/// Loads the reports on discarded WAL and removes each when it expires, until `stop`. Without a report no timer runs.
+/// Loads the reports on discarded WAL and removes each when it expires, until `stop`.
 pub(in crate::postgres) async fn expire(ctx: PgContext, stop: CancellationToken) {
     let watch = async {
         ctx.lost.load(&ctx).await;
@@ -199,5 +199,18 @@ pub(in crate::postgres) async fn expire(ctx: PgContext, stop: CancellationToken)
             }
         }
     };
-    stop.run_until_cancelled(watch).await;
+    let sweep = async {
+        loop {
+            tokio::time::sleep(EXPIRY_CHECK).await;
+            let (root, days) = (root(&ctx), ctx.cluster().native.lost_wal_keep_days);
+            disk::on_disk(move || read_all(&root, days)).await;
+        }
+    };
+    let both = async {
+        tokio::select! {
+            () = watch => {}
+            () = sweep => {}
+        }
+    };
+    stop.run_until_cancelled(both).await;
 }
