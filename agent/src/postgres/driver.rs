@@ -58,6 +58,8 @@ fn outcome(end: &JobEnd) -> String {
 struct Running {
     id: JobId,
     bootstrap: bool,
+    /// The HA loop still has the slots advanced while this job checks its source.
+    reinitializes: bool,
     cancel: CancellationToken,
 }
 
@@ -138,6 +140,7 @@ impl Driver {
         self.running = Some(Running {
             id,
             bootstrap,
+            reinitializes: matches!(job, Job::Reinitialize { .. }),
             cancel: cancel.clone(),
         });
         self.pace.follow_job(shows_in_samples(&job));
@@ -261,7 +264,8 @@ impl Driver {
             .advancing
             .as_ref()
             .is_some_and(|a| !a.ended.is_finished());
-        if plan.advance_logical.is_empty() || busy || self.running.is_some() {
+        let has_job = self.running.as_ref().is_some_and(|job| !job.reinitializes);
+        if plan.advance_logical.is_empty() || busy || has_job {
             return;
         }
         let (stop, shared) = (CancellationToken::new(), self.shared.clone());

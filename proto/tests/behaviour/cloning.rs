@@ -166,3 +166,35 @@ fn a_member_whose_data_are_being_copied_is_uninitialized() {
     let failed = standing(DataDir::Empty, None);
     assert_eq!(failed, ("stopped", "uninitialized"));
 }
+
+#[test]
+fn the_check_of_a_source_ends_for_a_crash_or_a_new_leader() {
+    let checking = |follow: &str| {
+        let job = Job::Reinitialize {
+            source: follows(follow),
+            follow: follows(follow),
+            basebackup_only: false,
+            request: Some(9),
+            second_copies: Vec::new(),
+        };
+        scene("node2", json!({}), json!({})).with(|scene| {
+            scene.o.job = Some(RunningJob {
+                id: JobId(5),
+                phase: job.first_phase(),
+                job,
+                started: NOW - Duration::from_secs(60),
+                cancelled: false,
+                ended: None,
+            });
+        })
+    };
+    let cancels = |scene: Fixture| {
+        let mut actions = scene.decide().0.actions.into_iter();
+        actions.any(|action| matches!(action, Action::Cancel(_)))
+    };
+    assert!(!cancels(checking("node1")));
+    assert!(!cancels(checking("node1").down()), "it was down before");
+    let has_run = checking("node1").with(|scene| scene.m = scene.decide().1);
+    assert!(cancels(has_run.down()), "it has crashed");
+    assert!(cancels(checking("node3").down()), "node3 has led");
+}

@@ -111,7 +111,7 @@ pub(crate) async fn keep_whole(
 
 /// The sample of a server whose WAL can be followed. A standby cluster has no primary that could archive.
 fn usable_sample(published: &Published) -> Option<&SqlSample> {
-    let is_settled = published.job.is_none()
+    let is_settled = (published.job.is_none() || published.only_checks)
         && published.system_id.is_some()
         && published.settings.cluster.standby_cluster.is_none();
     sample(published).filter(|sample| is_settled && !sample.closed && sample.timeline.is_some())

@@ -11,7 +11,7 @@ use crate::postgres::context::PgContext;
 use crate::postgres::context::control_cache::Control;
 use crate::postgres::fetch_wal::{Answer, FILE, PATH, Source};
 use crate::postgres::observe::waits;
-use crate::postgres::pgdata::{self, controldata, wal_end};
+use crate::postgres::pgdata::{self, controldata, history, wal_end};
 use crate::postgres::shared::Shared;
 use garden_client::disk;
 use proto::core::seen::{CleanStop, ControlData, ControlState};
@@ -103,7 +103,14 @@ async fn ends_with_the_stop(ctx: &PgContext, restore: &str, control: &Control) -
     let source = Source::new(script, archive::LOOK.into());
     let (next, last) = (name(next), name(last));
     let witnesses = std::slice::from_ref(&last);
-    let found = source.has(&next, witnesses, LIMIT).await.ok();
-    matches!(found, Some(Answer::Missing))
-        && matches!(source.has(&last, witnesses, LIMIT).await, Ok(Answer::Found))
+    // The earlier start may have been a promotion.
+    for absent in [next, history::name(data.timeline.next())] {
+        if !matches!(
+            source.has(&absent, witnesses, LIMIT).await,
+            Ok(Answer::Missing)
+        ) {
+            return false;
+        }
+    }
+    matches!(source.has(&last, witnesses, LIMIT).await, Ok(Answer::Found))
 }

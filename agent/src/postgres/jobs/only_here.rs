@@ -17,8 +17,11 @@ pub(super) async fn check(job: &JobCx, found: &Found) -> Result<(), JobError> {
         let noted = job.blocking(move || Ok(pgdata::auto_reinit::before_rewind(&dir)));
         return noted.await?.map_err(JobError::other);
     }
-    is_saved(job, found).await.map_err(JobError::other)?;
-    lost::last_wal::save(job).await
+    let saved = match is_saved(job, found).await {
+        Ok(()) => lost::last_wal::save(job).await,
+        Err(why) => Err(JobError::other(why)),
+    };
+    job.check().and(saved)
 }
 
 /// Whether all that only this member has is saved outside the data directory, or why not.
@@ -60,7 +63,8 @@ pub(super) async fn copy_unarchived(
     let control = control.map_err(|err| chain(&err))?;
     let empty = Ledger::new(control.data.system_id, control.wal_segment);
     let megabytes = job.ctx().cluster().native.unarchived_wal_max_mb;
-    let files = Unarchived::of(&job.ctx().data_dir());
+    let mut files = Unarchived::of(&job.ctx().data_dir());
+    files.cancel = job.cancel.clone();
     let copy = move || files.copy_all(empty, fork, megabytes.saturating_mul(1 << 20));
     let copied = job.blocking(copy).await;
     copied.map_err(|err| format!("WAL that the archive lacks cannot be copied aside: {err}"))

@@ -13,6 +13,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
+use tokio_util::sync::CancellationToken;
 
 /// The directory in `pg_wal` from which `archive_command` reads a copy. Some tools refuse any path outside the data directory.
 const OFFERED: &str = "garden.offered";
@@ -39,6 +40,8 @@ struct Stored {
 pub(crate) struct Unarchived {
     wal: PathBuf,
     pub copies: PathBuf,
+    /// No further segment is copied once this has fired.
+    pub cancel: CancellationToken,
 }
 
 fn list(dir: &Path, ledger: &Ledger, suffix: &str) -> io::Result<BTreeSet<WalFile>> {
@@ -58,6 +61,7 @@ impl Unarchived {
         Self {
             wal: data_dir.join("pg_wal"),
             copies: crate::journal::path(data_dir).with_file_name("unarchived"),
+            cancel: CancellationToken::new(),
         }
     }
 
@@ -357,6 +361,12 @@ impl Unarchived {
     }
 
     pub fn copy(&self, name: &str) -> io::Result<()> {
+        // A job and the background task use the same temporary file.
+        static COPY: Mutex<()> = Mutex::new(());
+        let _turn = COPY.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.cancel.is_cancelled() {
+            return Err(io::ErrorKind::Interrupted.into());
+        }
         self.copy_to(name, &self.copies.join(name))
     }
 

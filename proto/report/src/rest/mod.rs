@@ -111,6 +111,9 @@ pub struct Published {
     pub requests: OperatorRequests,
     /// The name of the running operation on PostgreSQL, as the REST API shows it.
     pub job: Option<String>,
+    /// That operation is a reinitialization that has changed nothing yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub only_checks: bool,
     /// The last switchover or failover request that this member has refused, with the reason.
     #[serde(default)]
     pub refused: Option<Refusal>,
@@ -209,6 +212,7 @@ impl Published {
             peer: PeerStatus::default(),
             requests: OperatorRequests::default(),
             job: None,
+            only_checks: false,
             refused: None,
             foreign_senders: Default::default(),
             system_id: None,
@@ -252,6 +256,7 @@ impl Published {
             peer: standing.status(seen, &settings),
             requests: seen.requests.clone(),
             job: seen.job.as_ref().map(|job| job.job.label()),
+            only_checks: seen.job.as_ref().is_some_and(|job| job.only_checks()),
             system_id: system.filter(|id| id.0 != 0),
             goal: Some(standing.goal.clone()),
             ..Self::starting(settings, seen.now)

@@ -11,6 +11,7 @@ use crate::postgres::shared::{JobCx, JobError};
 use proto::wal::{Lsn, Timeline};
 use std::io;
 use std::path::{Path, PathBuf};
+use tokio_util::sync::CancellationToken;
 
 /// Saves all segments since the last checkpoint, and older ones within `garden.lost_wal_max_mb`. The first timeline has no
 /// lookalike.
@@ -19,7 +20,8 @@ pub(crate) async fn save(job: &JobCx) -> Result<(), JobError> {
     let (wal, root) = (job.ctx().data_dir().join("pg_wal"), store::root(job.ctx()));
     let (size, redo) = (control.wal_segment.max(1), control.data.redo);
     let megabytes = job.ctx().cluster().native.lost_wal_max_mb;
-    let copy = move || copy(&wal, &root, size, redo, megabytes.saturating_mul(1 << 20));
+    let (limit, cancel) = (megabytes.saturating_mul(1 << 20), job.cancel.clone());
+    let copy = move || copy(&wal, &root, size, redo, limit, &cancel);
     let saved = job.blocking(copy).await.map_err(|err| {
         JobError::other(format!(
             "the WAL since the last checkpoint cannot be saved: {err}"
@@ -32,7 +34,14 @@ pub(crate) async fn save(job: &JobCx) -> Result<(), JobError> {
 }
 
 /// Copies the newest segments first, and returns their directory. Does blocking I/O.
-fn copy(wal: &Path, root: &Path, size: u64, redo: Lsn, limit: u64) -> io::Result<Option<PathBuf>> {
+fn copy(
+    wal: &Path,
+    root: &Path,
+    size: u64,
+    redo: Lsn,
+    limit: u64,
+    cancel: &CancellationToken,
+) -> io::Result<Option<PathBuf>> {
     let names = wal_end::segments(wal).ok_or_else(|| io::Error::other("cannot list pg_wal"))?;
     let written = |name: String| Some((wal_end::written(wal, &name, size)?, name));
     let mut segments: Vec<_> = names.into_iter().filter_map(written).collect();
@@ -46,6 +55,9 @@ fn copy(wal: &Path, root: &Path, size: u64, redo: Lsn, limit: u64) -> io::Result
     store::create(&dir)?;
     let mut bytes = 0;
     for ((_, number), name) in segments {
+        if cancel.is_cancelled() {
+            return Err(io::ErrorKind::Interrupted.into());
+        }
         let is_needed = number >= redo.0 / size;
         bytes += size;
         match (is_needed, pgdata::has_room(&dir, size)?) {

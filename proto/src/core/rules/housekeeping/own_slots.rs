@@ -8,8 +8,13 @@ use crate::core::seen::{SqlSample, Task};
 use crate::dcs::{ClusterView, LogicalSlotRecords, StatusRecord};
 use std::time::Duration;
 
+/// The check before a reinitialization can take hours, for which the slots must not retain WAL.
+fn is_busy(cx: &Context) -> bool {
+    cx.seen.job.as_ref().is_some_and(|job| !job.only_checks())
+}
+
 pub fn look_after(cx: &mut Context) {
-    let (None, Some(sample), Some(view)) = (&cx.seen.job, cx.open_sample(), cx.view()) else {
+    let (false, Some(sample), Some(view)) = (is_busy(cx), cx.open_sample(), cx.view()) else {
         return cx.memory.housekeeping.slot_history.interrupt();
     };
     let input = cx.slot_input(view, sample);
@@ -36,7 +41,7 @@ pub fn look_after(cx: &mut Context) {
 /// are advanced to them, so that WAL does not accumulate. No slot is created or dropped.
 pub fn move_without_etcd(cx: &mut Context) {
     cx.memory.housekeeping.slot_history.interrupt();
-    if !cx.settings.cluster.use_slots || cx.seen.job.is_some() {
+    if !cx.settings.cluster.use_slots || is_busy(cx) {
         return;
     }
     let (Some(sample), Some(view)) = (cx.open_sample(), cx.view()) else {
