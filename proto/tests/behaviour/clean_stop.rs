@@ -102,3 +102,15 @@ fn it_stays_down_in_pause() {
     let (rule, job) = scene.job();
     assert!(rule != "race-claim" && job.is_none(), "{rule}");
 }
+
+#[test]
+fn it_waits_for_the_watch_if_the_response_to_its_claim_comes_first() {
+    let mut scene = stopped(None);
+    scene.m = scene.decide().1;
+    scene.o.guardian.epoch = Epoch(4);
+    let result = TaskResult::Txn(TxnOutcome::Committed(Revision(9)));
+    (scene.o.outcomes).insert(Task::Lock, Outcome { at: NOW, result });
+    assert_eq!(scene.job(), ("race-claim".into(), None));
+    scene.o.now = NOW + Duration::from_secs(5);
+    assert_eq!(scene.job().0, "start-alone");
+}

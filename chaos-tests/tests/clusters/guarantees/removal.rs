@@ -149,7 +149,9 @@ fn an_automatic_reinit_saves_the_commits_of_a_lookalike_timeline() {
         leader.sql("CHECKPOINT").await?;
         stray.start()?;
         stray.logs("reinitializing automatically").await?;
-        stray.logs("pg_basebackup done").await?;
+        stray
+            .sql_until("SELECT to_regclass('t') IS NULL", "t")
+            .await?;
         shell(&stray.dir, "grep -rq only-here data.garden/lost")
     });
 }
