@@ -66,10 +66,12 @@ impl World {
         self.nodes.iter().any(|node| node.pg.busy_until > self.now)
     }
 
-    pub fn runs_a_checkpoint(&self) -> bool {
-        self.nodes
-            .iter()
-            .any(|node| node.pg.checkpoint_until > self.now)
+    /// Whether a checkpoint or the trial backup before a reinitialization runs. Commits continue during both.
+    pub fn works_in_background(&self) -> bool {
+        self.nodes.iter().any(|node| {
+            let job = node.agent.as_ref().and_then(|agent| agent.o.job.as_ref());
+            node.pg.checkpoint_until > self.now || job.is_some_and(|job| job.only_checks())
+        })
     }
 
     /// The postmaster survives a killed backend: it terminates the other processes, and recovers in its current role.

@@ -330,7 +330,7 @@ fn settle(world: &mut World, plan: &Plan) {
         if !needs_an_operator(plan) {
             world.look_for_harm();
         }
-        if allowance >= SEC && (world.is_busy() || world.runs_a_checkpoint()) {
+        if allowance >= SEC && (world.is_busy() || world.works_in_background()) {
             allowance -= SEC;
             continue;
         }
