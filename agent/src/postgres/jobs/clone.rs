@@ -403,6 +403,7 @@ async fn basebackup(
         }
         let tool = Tool::new(job.ctx().bin(BASEBACKUP), args)
             .envs(connect::environment(config, Role::Replication))
+            .env("LC_ALL", "C")
             .measured(&job.ctx().progress)
             .told();
         let what = LeftoverKind::Partial.text("by pg_basebackup");
