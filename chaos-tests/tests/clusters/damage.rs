@@ -135,7 +135,7 @@ impl Orchard {
     }
 
     /// Checks that every member has all rows and all acknowledged commits, and that the finding has ended.
-    async fn is_whole(self) -> Result<()> {
+    async fn stays_whole(self) -> Result<()> {
         let settled = self.cluster.steady(REST, SETTLE_LIMIT).await?;
         for member in self.cluster.members() {
             for table in ["apples", "pears"] {
@@ -241,7 +241,7 @@ fn a_damaged_standby_is_reported_is_not_promoted_and_repairs_itself() {
         standby
             .logs("reinitializing automatically, because this standby has damaged pages")
             .await?;
-        orchard.is_whole().await
+        orchard.stays_whole().await
     });
 }
 
@@ -264,7 +264,7 @@ fn a_damaged_leader_is_repaired_by_the_printed_advice() {
         orchard
             .follow_advice(leader, &["switchover", "reinit"])
             .await?;
-        orchard.is_whole().await
+        orchard.stays_whole().await
     });
 }
 
@@ -308,7 +308,7 @@ fn no_good_page_is_lost_if_two_members_are_damaged_in_different_tables() {
         // After the switchover, both repair themselves in turn.
         orchard.follow_advice(leader, &["switchover"]).await?;
         orchard.publishes(standby, false).await?;
-        orchard.is_whole().await
+        orchard.stays_whole().await
     });
 }
 
@@ -340,7 +340,7 @@ fn backups_and_clones_find_damage_that_no_query_has_met() {
             .await?;
         cluster.steady(REST, SETTLE_LIMIT).await?;
         flip(leader, "pg_shdescription", 0).await?;
-        orchard.is_whole().await
+        orchard.stays_whole().await
     });
 }
 
@@ -422,6 +422,6 @@ fn no_false_alarm() {
             ensure!(scans > 0, "{} has not scanned", member.name);
             println!("{}: {scans} scans", member.name);
         }
-        orchard.is_whole().await
+        orchard.stays_whole().await
     });
 }
