@@ -260,6 +260,10 @@ fn a_damaged_leader_is_repaired_by_the_printed_advice() {
             !status.success() && said.contains("the only good copy"),
             "{said}"
         );
+        let upgrade = ["upgrade", "--to", "19", "--dry-run"];
+        orchard
+            .prints(&upgrade, &["leader has damaged pages"])
+            .await?;
         ensure!(leader.check("/primary").await == Some(200));
         orchard
             .follow_advice(leader, &["switchover", "reinit"])

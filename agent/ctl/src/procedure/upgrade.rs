@@ -11,6 +11,7 @@ use crate::error::{CtlResult, declined, says};
 use crate::output::console::confirm;
 use crate::say;
 use proto::config::{ClusterConfig, Tags};
+use proto::core::judge::damage;
 use proto::procedure::{Event, Goal, Procedure, Report, Stage, Step};
 
 /// The seconds that the stop, the start and the load balancer add to those of `pg_upgrade`.
@@ -127,6 +128,13 @@ async fn planned(
     let mut procedure = plan::draft(cluster, &args.course, goal, leader.clone())?;
     if leader.is_none() {
         return says("the cluster has no primary", "see `gardenctl explain`");
+    }
+    // The standbys would be cloned from the damaged pages, and their good ones set aside.
+    if damage::forbids_removal(&cluster.view).is_some() && cluster.standbys().next().is_some() {
+        return says(
+            "the leader has damaged pages, or is still looking for them",
+            "repair it first; see `gardenctl explain`",
+        );
     }
     let mut config = cluster.config.clone();
     procedure.strict_meanwhile =
