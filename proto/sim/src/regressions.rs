@@ -427,6 +427,10 @@ const CLUSTERS: &[Row] = &[
 /// Faults that need an archive or lasting conditions.
 #[rustfmt::skip]
 const CONDITIONED: &[Conditioned] = &[
+    Conditioned { archive: true, conditions: Conditions { rejecting: true, damage: [Some(crate::damage::Damage { node: 0, at: 0, read: Some(0), rewritten: None }), None, None], ..UNATTENDED }, row: ("a standby that answers no query stops restoring the WAL of a lost leader", 772, Shape { preset: Some(&DEFAULTS), sync: "on", patience: 4, rewind: false, wipe: false, failsafe_off: false, ..BRISK }, &[
+        (Kind::PgSilent, 8_589_906_966, 31_613, 0, 0, 4_093_042_208, false),
+        (Kind::Isolate, 9_772_312_438, 3_149, 0, 1, 520_236_383, true),
+    ]) },
     Conditioned { archive: false, conditions: UNATTENDED, row: ("a primary that is reverted to the end of an earlier timeline does not continue it", 1_798_888_008_157_854, Shape { preset: Some(&DEFAULTS), nodes: 1, sync: "off", strict: false, patience: 4, rewind: false, wipe: false, failsafe_off: false, ..BRISK }, &[
         (Kind::DiskLost, 46_272_133, 3_501, 0, 0, 847_394_467, false),
         (Kind::OlderData, 0, 21_900, 0, 0, 2_982_705_392, false),

@@ -4,6 +4,7 @@
 
 use super::super::mutation::Mutation;
 use super::super::world::World;
+use proto::core::seen::Task;
 use proto::dcs::TimelineClaim;
 use proto::wal::Timeline;
 
@@ -40,7 +41,8 @@ impl World {
             // The agent cannot prevent a restore before it knows the leader, or during the reload that turns the archive off.
             let could_prevent = |leader: &usize| {
                 self.nodes[n].agent.as_ref().is_some_and(|agent| {
-                    let reloads = agent.job.is_some()
+                    let reloads = (agent.job.is_some()
+                        || agent.o.in_flight.contains(&Task::Configure))
                         && agent.standing.as_ref().is_some_and(|s| s.archive_off);
                     let view = agent.o.dcs.view.as_ref().filter(|_| agent.o.dcs.confirmed);
                     !reloads

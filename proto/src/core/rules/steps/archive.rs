@@ -3,20 +3,23 @@
 //! enough: while the archive lacks the first segment of that timeline, PostgreSQL takes the old timeline's segment of the
 //! same number, and replays it beyond the switch point.
 //!
-//! The worst case: a standby that cannot stream from the new primary uses the archive `ttl` later.
+//! The worst case: a standby that cannot stream from the new primary uses the archive `ttl` later. One that answers no
+//! query is reloaded for that even if it has no archive.
 
 use super::{older_data, standing, upstream};
 use crate::core::judge::remedy::divergence;
 use crate::core::judge::tenure::Lock;
 use crate::core::rules::context::Context;
-use crate::core::seen::{ControlState, RewindState};
+use crate::core::seen::{ControlState, RewindState, Sql};
 use crate::dcs::MemberRecord;
 
 /// Sets [`Context::archive_off`].
 pub fn take_note(cx: &mut Context) {
     let leader = leader(cx);
     let known = cx.sample().and_then(|sample| sample.timeline);
-    let lacks = leader.is_some_and(|leader| leader.is_primary() && leader.timeline > known);
+    // A silent server shows no timeline, so it only continues a wait that has begun.
+    let lacks = (cx.sample().is_some() || is_off(cx))
+        && leader.is_some_and(|leader| leader.is_primary() && leader.timeline > known);
     let waited = cx.memory.stream.lacks_timeline(lacks, cx.seen.now);
     let promotes =
         leader.is_some_and(|leader| matches!(leader.role.as_deref(), Some("replica" | "promoted")));
@@ -111,14 +114,21 @@ fn leader<'a>(cx: &Context<'a>) -> Option<&'a MemberRecord> {
     let Lock::Other(leader) = &cx.lock else {
         return None;
     };
-    let sample = cx.open_sample().filter(|sample| sample.in_recovery)?;
+    let postgres = &cx.seen.postgres;
+    let restores = match postgres.sql == Sql::Silent && postgres.signal_file {
+        true => true,
+        false => {
+            let sample = cx.open_sample().filter(|sample| sample.in_recovery)?;
+            sample.has_restore_command || is_off(cx)
+        }
+    };
     let streams = cx.settings.cluster.standby_cluster.is_none() && !cx.settings.tags.nostream();
     let diverged = matches!(
         cx.memory.rejoin.state(),
         RewindState::Need | RewindState::Failed
     );
     cx.member(leader)
-        .filter(|_| (sample.has_restore_command || is_off(cx)) && streams && !diverged)
+        .filter(|_| restores && streams && !diverged)
 }
 
 /// Whether the configuration in force lacks `restore_command`.

@@ -41,7 +41,10 @@ pub fn changed_settings(cx: &mut Context) {
     // A job writes the files itself, and so does the promotion after a claim.
     let takes_over =
         |action: &Action| matches!(action, Action::Start(_)) || action.task() == Some(Task::Lock);
-    if conf.generation == cx.settings.conf_generation || cx.actions.iter().any(takes_over) {
+    // A silent server still replays. Its archive is switched on again when the rules have a sample.
+    let stops_archive = is_silent && cx.archive_off && super::archive::must_change(cx);
+    let is_current = conf.generation == cx.settings.conf_generation && !stops_archive;
+    if is_current || cx.actions.iter().any(takes_over) {
         return;
     }
     if cx.seen.postgres.signal_file && !cx.may_write() {
