@@ -19,6 +19,7 @@ mod review;
 mod scan;
 
 pub(crate) use files::Relation;
+pub(crate) use scan::are_intact;
 
 use crate::lease::peers::Peers;
 use crate::postgres::PgContext;

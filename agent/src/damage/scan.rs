@@ -86,6 +86,29 @@ async fn scan(ctx: &PgContext, scope: Scope, status: &mut Status) -> io::Result<
     failure.map_or(Ok(pages), Err)
 }
 
+/// Whether each page of these files is valid now. One that is being written gets a second to become so.
+pub(crate) async fn are_intact(ctx: &PgContext, files: Vec<String>) -> io::Result<bool> {
+    let Some(data) = Directory::of(ctx).await? else {
+        return Ok(false);
+    };
+    let read = move || {
+        for file in files {
+            for (block, mut reading) in (0..).zip(data.read(&file, 0..u32::MAX)?) {
+                if let Reading::Wrong(_) = reading {
+                    std::thread::sleep(Duration::from_secs(1));
+                    let file = file.clone();
+                    reading = data.reread(&Page { file, block })?;
+                }
+                if let Reading::Wrong(_) = reading {
+                    return Ok(false);
+                }
+            }
+        }
+        Ok(true)
+    };
+    blocking(read).await
+}
+
 async fn scan_file(
     ctx: &PgContext,
     data: &Directory,

@@ -1,11 +1,14 @@
 //! Damaged pages are noticed, do not spread, and are repaired from a sound copy.
 
 use anyhow::{Context, Result, ensure};
+use chaos_tests::procedures::{shell, whole};
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, REST, SETTLE_LIMIT};
 use chaos_tests::workload::{self, Writer};
-use chaos_tests::{Builder, Cluster, Member, backups, checker, cluster_test, session, wait};
+use chaos_tests::{
+    Builder, Cluster, Member, backups, checker, cluster_test, process, session, wait,
+};
 use serde_json::{Value, json};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::time::{Duration, Instant};
 
 /// The time for the counters to be read, a scan, and a checkpoint.
@@ -313,6 +316,44 @@ fn no_good_page_is_lost_if_two_members_are_damaged_in_different_tables() {
         orchard.follow_advice(leader, &["switchover"]).await?;
         orchard.publishes(standby, false).await?;
         orchard.stays_whole().await
+    });
+}
+
+#[test]
+fn a_backup_that_has_read_a_torn_page_is_repeated() {
+    cluster_test("torn backup", async {
+        let builder = Builder::from_environment()?.quick().members(1).etcds(1);
+        let cluster = backups::backed_up(builder).await?;
+        let leader = whole(&cluster).await?;
+        // The page is whole again when pgBackRest ends.
+        let (dir, path) = (leader.dir.display(), process::search_path());
+        let wrapper = format!(
+            "#!/bin/sh\nPATH={path} pgbackrest \"$@\"; status=$?\n\
+             case \"$*\" in *--type=*) [ ! -e {dir}/whole ] || {{ cat {dir}/whole 1<>{dir}/table; rm {dir}/whole; }}; esac\n\
+             exit $status"
+        );
+        let program = leader.dir.join("pgbackrest");
+        std::fs::write(&program, wrapper)?;
+        std::fs::set_permissions(&program, PermissionsExt::from_mode(0o755))?;
+        leader.stop_agent()?;
+        leader.start_with([("PATH".to_owned(), format!("{dir}:{path}"))].into())?;
+        for (table, options) in [("apples", &["--full"][..]), ("pears", &[])] {
+            let fill = format!(
+                "CREATE TABLE {table} WITH (autovacuum_enabled = off) AS SELECT generate_series(1, 5000)"
+            );
+            whole(&cluster).await?.sql(&fill).await?;
+            leader.sql("CHECKPOINT").await?;
+            let file = format!("SELECT pg_relation_filepath('{table}')");
+            let file = leader.sql(&file).await?;
+            shell(leader, &format!("ln -sf data/{file} table; cp table whole"))?;
+            flip(leader, table, 5).await?;
+            let logged = leader.log_bytes();
+            cluster
+                .ctl_ok(&[&["backup", "now"], options].concat())
+                .await?;
+            ensure!(leader.log_since(logged).contains("is repeated"));
+        }
+        Ok(())
     });
 }
 

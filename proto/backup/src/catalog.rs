@@ -172,6 +172,12 @@ impl Catalog {
         Ok(all.iter().flatten().map(|space| space.oid).collect())
     }
 
+    /// The files in which pgBackRest has found wrong checksums, from the same output.
+    pub fn blamed_files(json: &str) -> Vec<String> {
+        let backup = Stanza::parse(json).ok().and_then(|mut it| it.backup.pop());
+        backup.and_then(|it| it.blamed).unwrap_or_default()
+    }
+
     /// The labels of all backups.
     pub fn labels(&self) -> impl Iterator<Item = &String> {
         let placed = self.backups.iter().map(|backup| &backup.label);
@@ -266,6 +272,8 @@ struct Listed {
     timestamp: Span<i64>,
     info: Sizes,
     error: Option<bool>,
+    #[serde(rename = "error-list")]
+    blamed: Option<Vec<String>>,
     reference: Option<Vec<String>>,
     tablespace: Option<Vec<Tablespace>>,
 }

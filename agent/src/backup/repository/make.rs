@@ -2,6 +2,9 @@
 //!
 //! A backup to a directory ends when that file system has only its reserve left. The worst case: it fills by what
 //! pgBackRest writes between two checks, until the files of the failed backup are removed.
+//!
+//! pgBackRest blames a page that it reads twice in the middle of one write, and no restore then prefers that backup. So
+//! a backup is repeated if the blamed files are intact. The worst case: it takes three times as long.
 
 use super::copy::{Progress, copy, path_option};
 use super::run::{Call, Failed};
@@ -28,6 +31,9 @@ const LOCKED: i32 = 50;
 
 const LOCK_LIMIT: Duration = Duration::from_secs(60);
 
+/// How often a backup is repeated for torn pages.
+const REPEATS: u32 = 2;
+
 /// The zone in which pgBackRest names the next backup.
 const ZONE_FILE: &str = "label_zone";
 
@@ -43,6 +49,35 @@ impl Repository {
         progress: &(dyn Fn(Progress) + Sync),
         cancel: &CancellationToken,
     ) -> Result<String> {
+        for _ in 0..REPEATS {
+            let (label, is_blamed) = self.backup_once(ctx, kind, progress, cancel).await?;
+            if !is_blamed || !self.was_torn(ctx, &label, cancel).await {
+                return Ok(label);
+            }
+            tracing::info!("backup {label} has read a page while it was written, and is repeated");
+        }
+        Ok(self.backup_once(ctx, kind, progress, cancel).await?.0)
+    }
+
+    /// Whether the files that a backup blames are known to be intact.
+    async fn was_torn(&self, ctx: &PgContext, label: &str, cancel: &CancellationToken) -> bool {
+        let examine = async {
+            let set = format!("--set={label}");
+            let call = self.request(&["info", &set, "--output=json"]).await.ok()?;
+            let files = Catalog::blamed_files(&call.text(cancel).await.ok()??);
+            Some(!files.is_empty() && crate::damage::are_intact(ctx, files).await.ok()?)
+        };
+        cancel.run_until_cancelled(examine).await == Some(Some(true))
+    }
+
+    /// Returns the label, and whether pgBackRest has found wrong checksums.
+    async fn backup_once(
+        &self,
+        ctx: &PgContext,
+        kind: Kind,
+        progress: &(dyn Fn(Progress) + Sync),
+        cancel: &CancellationToken,
+    ) -> Result<(String, bool)> {
         let before = self.remove_unfinished(cancel).await?;
         let made = async {
             let zone = self.zone(before.shelf.label_offset(clock::wall())).await?;
@@ -63,7 +98,7 @@ impl Repository {
             self.confirm(&before.catalog, cancel).await
         };
         let error = match made.await {
-            Ok(label) => return Ok(label),
+            Ok(made) => return Ok(made),
             Err(error) => error,
         };
         // Killed workers finish their last write.
@@ -172,8 +207,12 @@ impl Repository {
         }
     }
 
-    /// The label of the new backup. One whose manifest cannot be read is removed.
-    async fn confirm(&self, before: &Catalog, cancel: &CancellationToken) -> Result<String> {
+    /// The result of [`Self::backup_once`]. A backup whose manifest cannot be read is removed.
+    async fn confirm(
+        &self,
+        before: &Catalog,
+        cancel: &CancellationToken,
+    ) -> Result<(String, bool)> {
         let after = self.catalog(cancel).await?;
         let new = after
             .labels()
@@ -182,7 +221,9 @@ impl Repository {
         let new =
             new.context("pgBackRest reports success, but the repository has no new backup")?;
         let Some(cause) = self.confirmed_manifest(new, cancel).await?.err() else {
-            return Ok(new.clone());
+            let is_blamed =
+                (after.backups.iter()).any(|it| it.label == *new && it.has_damaged_pages);
+            return Ok((new.clone(), is_blamed));
         };
         self.remove_folder(new, cancel).await?;
         self.expire(&[], cancel).await?;
