@@ -64,6 +64,9 @@ pub enum ConfigError {
         /// A description of the valid values.
         expected: String,
     },
+    /// An option of a login has a value that libpq refuses.
+    #[error("{0}")]
+    Login(String),
     /// `bootstrap.dcs` is too large to become `/config`.
     #[error("bootstrap.dcs: {0}")]
     Limit(crate::limits::Excess),

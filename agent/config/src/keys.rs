@@ -302,7 +302,7 @@ pub(crate) const ACCOUNT: &[Key] = &[
     key("username", Text, "", "User name."),
     key("password", Text, "", "Password."),
     key("password_file", Text, "", "A file that contains the password. It is read again on a reload."),
-    key("sslmode", Text, "", "As for libpq. With a mistyped value, a new member does not start, and an existing one logs in only to its own server."),
+    key("sslmode", Text, "", "As for libpq. With a mistyped value, a reload is refused and a new member does not start. An existing member starts, but this account then logs in only to its own server."),
     key("sslcert", Text, "", "As for libpq."),
     key("sslkey", Text, "", "As for libpq."),
     key("sslpassword", Text, "", "As for libpq."),

@@ -207,6 +207,12 @@ impl Member {
         let same = local.same(&self.local);
         let generation = self.settings.conf_generation + 1;
         let meaning = meaning(&local, &self.settings.dynamic, generation)?;
+        // A mistake that is already in force must not block other changes.
+        let known = self.started_with.postgresql.mistaken_logins();
+        let mut mistakes = meaning.config.postgresql.mistaken_logins().into_iter();
+        if let Some(mistake) = mistakes.find(|it| !known.contains(it)) {
+            return Err(ConfigError::Login(mistake));
+        }
         let pending = need_restart(&self.started_with, &meaning.config).join(", ");
         if !pending.is_empty() {
             tracing::warn!("these changes take effect only when the agent is restarted: {pending}");

@@ -29,6 +29,14 @@ fn a_mistyped_sslmode_is_refused_but_takes_no_member_down() {
         whole(&cluster).await?.sql("CREATE TABLE works ()").await?;
         ensure!(member.log_since(logged).contains(mistake));
 
+        member.edit(
+            &json!({"postgresql": {"authentication": {"replication": {"sslmode": "requier"}}}}),
+        )?;
+        member.signal_agent(nix::sys::signal::Signal::SIGHUP)?;
+        member
+            .logs("not reloaded: postgresql.authentication.replication.sslmode")
+            .await?;
+
         member.stop_agent()?;
         let said = shell(
             member,
