@@ -123,6 +123,7 @@ fn judge(before: &Map<String, Value>, after: &Map<String, Value>, insists: bool)
     let problems: Vec<String> = dynamic::problems(after)
         .iter()
         .map(ToString::to_string)
+        .chain(garden_config::invalid_controlled(after).into_values())
         .filter(news)
         .collect();
     if !problems.is_empty() && !insists {

@@ -352,6 +352,7 @@ async fn edit_config_refuses_invalid_values_and_warns_of_misspelt_keys() {
     for setting in [
         "synchronous_mode_strict=ture",
         "ttl=3O",
+        "postgresql.parameters.wal_level=logicl",
         "garden.patience=soon",
     ] {
         let outcome = stage.gardenctl(&["edit-config", "--force", "-s", setting], "");
