@@ -249,6 +249,13 @@ pub async fn reinit(session: &Session, args: Reinit) -> CtlResult<()> {
     if chosen.is_empty() {
         return Ok(());
     }
+    let stays = |(name, record): Chosen<'_>| {
+        record.is_running() && chosen.iter().all(|(other, _)| *other != name)
+    };
+    let is_strict = cluster.config.is_synchronous() && cluster.config.synchronous_mode_strict;
+    if is_strict && !cluster.standbys().any(stays) {
+        console::note("no other standby runs, so commits wait until the clone is done");
+    }
     confirmed(&chosen, force, Purpose::Reinitialize)?;
     let mut started = Vec::new();
     for member in chosen {

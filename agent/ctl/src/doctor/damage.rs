@@ -20,7 +20,8 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
         match (damage::advice(&facts, name, record), tables) {
             (Some(advice), _) => {
                 let fact = tables.unwrap_or(damage::FACT);
-                notes.fail(CHECK, format!("{name}: {fact}. {advice}"));
+                let index = "For an index, REINDEX on the leader is enough";
+                notes.fail(CHECK, format!("{name}: {fact}. {advice}. {index}"));
             }
             (None, Some(fact)) => notes.fail(CHECK, format!("{name}: {fact}")),
             (None, None) => {}

@@ -65,7 +65,8 @@ pub(super) async fn run(
     // This kind of failure is retried, and never leads to a removal of the data.
     checked.ok_or(JobError::Cancelled)?.map_err(|why| {
         JobError::Failed(Failure::SourceUnavailable(format!(
-            "{why}. Nothing was removed; `gardenctl reinit --skip-source-check` overrides this check"
+            "{why}. Nothing was removed, because this member may have the only good copy. See `gardenctl doctor` before you use \
+             `gardenctl reinit --skip-source-check`"
         )))
     })
 }

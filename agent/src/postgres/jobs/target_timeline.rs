@@ -47,7 +47,7 @@ pub(crate) async fn for_start(job: &JobCx) -> Result<Option<Timeline>, JobError>
     for target in [if uncompared { own } else { led }, own] {
         if target == Timeline::FIRST || is_known(job, target).await? {
             tracing::warn!(
-                "the archive has a timeline {stray} that no leader had: a server was promoted manually. This \
+                "the archive has a timeline {stray} that no leader had: a server was promoted manually, or a restore was undone. This \
                  standby is started with recovery_target_timeline = {target}. Until the next promotion, a restore to \
                  the latest timeline ends on {stray}: `gardenctl switchover` fixes that"
             );

@@ -30,11 +30,12 @@ const RULES: &str = "SELECT line_number, concat_ws(' ', type, database, user_nam
 const USER_MAPS: &str =
     "SELECT coalesce(pg_read_file(current_setting('ident_file'), 0, 1000000, true), '')";
 
-const LOCAL_PREFIXES: [&str; 12] = [
+const LOCAL_PREFIXES: [&str; 13] = [
     "primary_",
     "recovery_",
     "restore_",
     "hot_standby",
+    "sync_replication_slots",
     "synchronous_standby_",
     "synchronized_standby_",
     "archive_cleanup_",

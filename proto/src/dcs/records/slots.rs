@@ -81,8 +81,8 @@ impl Ahead {
         let Self { fork, position, .. } = self;
         format!(
             "the consumer of the logical slot {name} was ahead of the cluster: it had read up to {position}, but a failover \
-             kept the WAL only up to {fork}. It may have changes that the cluster lacks, and lacks any that the new leader \
-             has committed before {position}. Compare its data with the cluster's, or give it a new copy"
+             kept the WAL only up to {fork}. It may have changes that the cluster lacks, and may lack commits that the new leader \
+             has made before {position}. Compare its data with the cluster's, or give it a new copy"
         )
     }
 }

@@ -179,7 +179,7 @@ pub fn timeline_in_archive(patient: &Patient<'_>, notes: &mut Notes) {
             CHECK,
             format!(
                 "{member} follows timeline {timeline} instead of the latest, because the archive has a newer timeline that no leader created: \
-                 a server was promoted manually. A restore to the latest timeline follows that server, until \
+                 a server was promoted manually, or a restore was undone. A restore to the latest timeline follows that server, until \
                  `gardenctl switchover`{place} begins a new timeline"
             ),
         );
