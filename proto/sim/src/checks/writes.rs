@@ -75,7 +75,15 @@ impl World {
     fn only_the_primarys_agent_is_stopped(&self) -> bool {
         let is_alone = |n| self.checks.started_alone.contains(&n) && self.nodes[n].pg.writable();
         let mut lasting = self.hits.keys().map(|index| self.faults[*index].kind);
+        let others = || (0..self.nodes.len()).filter(|n| !is_alone(*n));
+        let leads = |n: usize| self.nodes[n].pg.writable();
+        // Strict mode lets the elected one commit only with a standby, which the agentless primary cannot become.
+        let lacks_standby = self.config.is_synchronous()
+            && self.config.synchronous_mode_strict
+            && others().any(leads)
+            && others().all(|n| leads(n) || (self.has_diverged(n) && !self.may_repair_itself()));
         (0..self.nodes.len()).any(is_alone)
+            && !lacks_standby
             && (0..self.nodes.len()).all(|n| is_alone(n) || self.is_fit(n))
             && lasting.all(|kind| kind == Kind::StartedAlone)
     }
@@ -117,6 +125,12 @@ impl World {
         let holder = holder.and_then(|record| crate::shell::index_of(&record.owner));
         let waits = self.config.is_synchronous() && !self.sync_key().standbys.is_empty();
         !waits && holder.is_some_and(|n| self.checks.pause_end_unread.contains_key(&n))
+    }
+
+    /// S2x: the same, if the leader has come back under another name.
+    pub fn asynchronous_leader_was_renamed(&self) -> bool {
+        let holder = self.record().filter(|r| r.state == RecordState::Held);
+        !self.config.is_synchronous() && holder.is_some_and(|r| !self.names.contains(&r.owner))
     }
 
     /// Whether the end of a fault is postponed, because commits are overdue.

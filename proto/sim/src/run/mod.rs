@@ -392,7 +392,9 @@ fn no_member_is_eligible(world: &World, plan: &Plan) -> bool {
     // Diverged members cannot replace a last leader that was a discarded copy, or that has a new name (S20).
     let lacks_leader =
         plan.has(Kind::Cloned) || (plan.has(Kind::Renamed) && members.clone().any(is_unknown));
-    members.all(|n| is_unknown(n) || (lacks_leader && world.has_diverged(n)))
+    let was_renamed_in_pause = plan.has(Kind::Pause) && world.asynchronous_leader_was_renamed();
+    was_renamed_in_pause
+        || members.all(|n| is_unknown(n) || (lacks_leader && world.has_diverged(n)))
 }
 
 /// L7: no failover without a fault, and no more failovers than the faults justify.
