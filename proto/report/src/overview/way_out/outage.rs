@@ -49,8 +49,22 @@ pub(super) fn steps(facts: &Facts) -> Vec<Step> {
     if last.is_empty() {
         steps.push(Step::before_election(Action::StartAnyMember));
     }
+    let repair = refuses_handover(facts, &last).filter(|_| !has_turn && !last.iter().any(loses));
     steps.extend(last);
     steps
+        .extend(repair.map(|name| Step::before_election(Action::StartMembers(vec![name.clone()]))));
+    steps
+}
+
+/// The leader, if it may refuse this failover: it hands over only to a standby that can get all its WAL.
+fn refuses_handover<'a>(facts: &'a Facts, last: &[Step]) -> Option<&'a MemberName> {
+    let Action::Failover { candidate, .. } = &last.first()?.action else {
+        return None;
+    };
+    let streams = facts.view.member(candidate)?.replication_state.as_deref() == Some("streaming");
+    facts
+        .leader()
+        .filter(|name| responds(facts, name) && !streams)
 }
 
 fn responds(facts: &Facts, name: &MemberName) -> bool {

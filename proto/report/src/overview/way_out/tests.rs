@@ -65,6 +65,19 @@ fn only_a_leader_that_works_is_expected_to_finish_its_promotion() {
 }
 
 #[test]
+fn a_sick_leader_is_repaired_if_its_standby_cannot_get_its_wal() {
+    let last = |state: Value| {
+        let sick = json!({"garden_trouble": "no_sessions"});
+        let changes = json!({"config": {"synchronous_mode": true}, "sync": listing("c"),
+            "members/a": sick, "members/c": {"replication_state": state}});
+        actions(&cluster(&changes)).pop()
+    };
+    assert_eq!(last(json!("streaming")), Some(failover_to("c")));
+    let repair = Action::StartMembers(vec!["a".into()]);
+    assert_eq!(last(json!("in archive recovery")), Some(repair));
+}
+
+#[test]
 fn an_election_is_awaited_before_a_failover() {
     let changes = json!({"config": {"synchronous_mode": true}, "sync": listing("c")});
     let wanted = [Action::Wait(Awaited::Election), failover_to("c")];
