@@ -77,15 +77,28 @@ async fn forward(run: &mut Run<'_>, args: &Upgrade) -> CtlResult<()> {
 
 async fn prepare(run: &mut Run<'_>, args: &Upgrade) -> CtlResult<()> {
     // The leader may have changed during the question or an interruption.
-    let origin = run
-        .until(&run.procedure.origin, "lead", run.timeout(), primary)
+    let found = |now: &Cluster| Some((primary(now)?, refuse_damage(now)));
+    let (origin, verdict) = run
+        .until(&run.procedure.origin, "lead", run.timeout(), found)
         .await?;
+    verdict?;
     run.record(Event::OriginFound(origin.clone())).await?;
     say!("Preparing the new data directory on {origin}.");
     run.agents.all(Step::Begin, None).await?;
     run.agents.ask(&origin, Step::Create).await?;
     run.agents.ask(&origin, Step::Archive).await?;
     run.begin_stop(!args.no_hold).await
+}
+
+/// The standbys would be cloned from the leader's damaged pages, and their good ones set aside.
+fn refuse_damage(cluster: &Cluster) -> CtlResult<()> {
+    if damage::forbids_removal(&cluster.view).is_some() && cluster.standbys().next().is_some() {
+        return says(
+            "the leader has damaged pages, or is still looking for them",
+            "repair it first; see `gardenctl explain`",
+        );
+    }
+    Ok(())
 }
 
 /// Whether commits wait for the first clone; `None` with asynchronous replication. A dry run assumes that they do.
@@ -129,13 +142,7 @@ async fn planned(
     if leader.is_none() {
         return says("the cluster has no primary", "see `gardenctl explain`");
     }
-    // The standbys would be cloned from the damaged pages, and their good ones set aside.
-    if damage::forbids_removal(&cluster.view).is_some() && cluster.standbys().next().is_some() {
-        return says(
-            "the leader has damaged pages, or is still looking for them",
-            "repair it first; see `gardenctl explain`",
-        );
-    }
+    refuse_damage(cluster)?;
     let mut config = cluster.config.clone();
     procedure.strict_meanwhile =
         waits(cluster, args)?.filter(|waits| *waits != config.synchronous_mode_strict);
