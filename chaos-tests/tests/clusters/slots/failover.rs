@@ -51,6 +51,8 @@ fn from_version_17_a_failover_slot_is_synchronized_for_as_long_as_it_exists() {
         second.sql_until(SETTINGS, "on on").await?;
         is_synchronized(&cluster, 0).await?;
         ensure!(second.postmaster() == postmaster);
+        let (_, said) = cluster.ctl(&["doctor"]).await?;
+        ensure!(!said.contains("sync_replication_slots"), "{said}");
         first.sql("INSERT INTO t VALUES (1)").await?;
         cluster.ctl_ok(&["switchover", "--force"]).await?;
         second.sql_until(UNREAD, "1").await?;

@@ -458,6 +458,21 @@ async fn pause_does_not_complain_about_dead_members() {
 }
 
 #[tokio::test]
+async fn reinit_of_all_standbys_says_that_strict_commits_wait() {
+    let stage = usual().await;
+    let strict = r#"{"synchronous_mode": true, "synchronous_mode_strict": true}"#;
+    stage.put(&stage.usual_but(&[("config", strict)])).await;
+    for (members, waits) in [(&["gd-b"][..], false), (&["gd-b", "gd-c"], true)] {
+        let outcome = stage.gardenctl(&[&["reinit", "demo", "--force"], members].concat(), "");
+        assert_eq!(
+            outcome.stderr.contains("commits wait"),
+            waits,
+            "{outcome:?}"
+        );
+    }
+}
+
+#[tokio::test]
 async fn reinit_waits_until_the_clone_is_done() {
     let stage = usual().await;
     stage
