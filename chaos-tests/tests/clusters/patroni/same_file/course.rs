@@ -284,5 +284,6 @@ fn streaming(keys: &Keys) -> usize {
     let members = keys.iter().filter(|(key, _)| key.starts_with("members/"));
     members
         .filter(|(_, value)| value.contains("\"replication_state\":\"streaming\""))
+        .filter(|(_, value)| value.contains("\"state\":\"running\""))
         .count()
 }
