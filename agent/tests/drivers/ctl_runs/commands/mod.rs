@@ -458,12 +458,13 @@ async fn pause_does_not_complain_about_dead_members() {
 }
 
 #[tokio::test]
-async fn reinit_of_all_standbys_says_that_strict_commits_wait() {
+async fn reinit_of_the_only_standby_says_that_strict_commits_wait() {
     let stage = usual().await;
     let strict = r#"{"synchronous_mode": true, "synchronous_mode_strict": true}"#;
     stage.put(&stage.usual_but(&[("config", strict)])).await;
-    for (members, waits) in [(&["gd-b"][..], false), (&["gd-b", "gd-c"], true)] {
-        let outcome = stage.gardenctl(&[&["reinit", "demo", "--force"], members].concat(), "");
+    // gd-c is stopped.
+    for (member, waits) in [("gd-c", false), ("gd-b", true)] {
+        let outcome = stage.gardenctl(&["reinit", "demo", member, "--force"], "");
         assert_eq!(
             outcome.stderr.contains("commits wait"),
             waits,
