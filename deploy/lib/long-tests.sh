@@ -134,7 +134,8 @@ long_pages() {
     install_missing "${browser_packages[@]}" || return
     GARDEN_POSTGRES_17=$(postgres_binaries 17) || return
     GARDEN_POSTGRES_17_OLDER=$(postgres_binaries 17-older) || return
-    export GARDEN_POSTGRES_17 GARDEN_POSTGRES_17_OLDER
+    GARDEN_POSTGRES_15=$(postgres_binaries 15) || return
+    export GARDEN_POSTGRES_15 GARDEN_POSTGRES_17 GARDEN_POSTGRES_17_OLDER
     long_tests_of clusters 'test(/^(pages|emergencies)::/)'
 }
 

@@ -185,7 +185,11 @@ async fn refused_before_adoption(cluster: &Cluster, new: &Path) -> Result<()> {
 fn a_major_upgrade_keeps_unlogged_rows_and_does_not_wait_for_a_lease() {
     cluster_test("major_upgrade", async {
         let new = programs("GARDEN_POSTGRES_17")?;
-        let cluster = three_members().await?;
+        // The installed release may be too recent for that pg_upgrade.
+        let old = Binaries::find()?.with_postgres(&programs("GARDEN_POSTGRES_15")?)?;
+        let builder = Builder::new(old).quick().etcds(1);
+        let builder = builder.configure(|settings| settings.synchronous_mode = json!("quorum"));
+        let cluster = builder.start().await?;
         let mut host = host(&cluster).await?;
         // The old cluster gets a history of timelines.
         cluster.ctl_ok(&["switchover", "--force"]).await?;
