@@ -6,6 +6,7 @@ use chaos_tests::steps::BOOTSTRAP_LIMIT;
 use chaos_tests::{Cluster, Fault, cluster_test, etcd_api, process};
 use nix::sys::signal::Signal;
 use serde_json::{Map, Value, json};
+use std::time::Instant;
 
 async fn doctor_fails(cluster: &Cluster, text: &str) -> Result<()> {
     let said = prints(cluster, &["doctor", "-f", "tsv"], text).await?;
@@ -153,9 +154,16 @@ fn no_stored_configuration_blocks_a_promotion() {
             store(&cluster, &document).await?;
             let member = cluster.member(leader)?;
             if leader == 1 {
-                cluster
-                    .ctl_ok(&["switchover", "--force", "--candidate", "node2"])
-                    .await?;
+                // PostgreSQL answers slowly while it reloads so many parameters, and is then refused as a candidate.
+                let (old, began) = (cluster.member(0)?, Instant::now());
+                let (postmaster, args) = (
+                    old.postmaster(),
+                    ["switchover", "--force", "--candidate", "node2"],
+                );
+                while let Err(refusal) = cluster.ctl_ok(&args).await {
+                    let has_not_begun = old.postmaster() == postmaster;
+                    ensure!(has_not_begun && began.elapsed() < BOOTSTRAP_LIMIT, refusal);
+                }
             } else {
                 cluster.member(1)?.lose()?;
             }
