@@ -136,6 +136,9 @@ impl Member {
         let (cwd, log) = (self.dir.as_path(), self.log());
         let args = vec![self.config.clone().into_os_string()];
         env.insert("HOME".to_owned(), self.dir.display().to_string());
+        // Whoever runs the cluster watches it. Patroni and earlier versions would warn of that key in the file.
+        env.entry("GARDEN_NOTIFY_CHECK".to_owned())
+            .or_insert("false".to_owned());
         if let Some(libraries) = &self.libraries {
             env.insert(
                 "LD_LIBRARY_PATH".to_owned(),

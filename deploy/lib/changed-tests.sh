@@ -22,6 +22,7 @@ changed_table=(
     'proto/src/procedure/* | package:garden-proto procedures clusters:procedures long:procedures'
     'proto/src/* | package:garden-proto behaviour procedures simulated offline clusters:bootstrap long:schedules long:clusters'
     'proto/backup/* | package:garden-backup programs:proto/backup offline drivers:ctl_runs::backup clusters:backups::service clusters:backups::reports long:backup-model long:backups'
+    'proto/report/src/notify/* agent/src/checkup/* | package:garden-report package:garden-agent clusters:notifications long:clusters long:monitoring'
     'proto/report/* | package:garden-report offline simulated:advice drivers:ctl_runs::commands clusters:doctor long:monitoring long:openapi long:pages'
 
     # gardenctl.
@@ -61,7 +62,7 @@ changed_table=(
     'agent/src/damage/* | package:garden-agent clusters:doctor long:clusters'
     'agent/src/lease/* | package:garden-agent drivers:real_etcd clusters:etcd_outage long:guarantees'
     'agent/src/rest/* agent/templates/* | package:garden-agent offline drivers:haproxy clusters:routing long:openapi long:patroni long:pages'
-    'agent/src/preflight/* agent/src/checkup/* | package:garden-agent clusters:doctor clusters:verdicts::starts clusters:verdicts::settings long:clusters long:monitoring'
+    'agent/src/preflight/* | package:garden-agent clusters:doctor clusters:verdicts::starts clusters:verdicts::settings long:clusters long:monitoring'
     'agent/src/cli/* | package:garden-agent offline drivers:bad_input drivers:validate clusters:upgrade::interfaces long:pages'
     'agent/src/log/* agent/src/journal/* agent/src/events/* | package:garden-agent offline drivers:guardian_log clusters:log_phrases long:clusters'
     'agent/src/* | package:garden-agent offline clusters:failover long:clusters long:guarantees'

@@ -269,7 +269,7 @@ groups:
     annotations:
       summary: "WAL that cannot be archived fills the disk of {{ $labels.name }} in {{ $value | humanizeDuration }}"
       runbook: docs/how-to/alerts.md#walfillsdisk
-  # Each agent runs doctor every two minutes, and a result counts for nine at most. So one run alone raises no alert.
+  # Each agent runs doctor every minute, and a result counts for nine at most. So one run alone raises no alert.
   - alert: DoctorFails
     expr: max by (scope, check) (garden_doctor_findings{level="fail"}) > 0
     for: 10m

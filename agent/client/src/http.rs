@@ -1,4 +1,4 @@
-//! A small HTTP/1.1 client for the REST API of members. Each request has a connection of its own, except for a URL that
+//! A small HTTP/1.1 client for the REST API of members, and for webhooks. Each request has a connection of its own, except for a URL that
 //! is polled several times a second.
 
 use crate::tls::{ClientFiles, ClientTls, TlsError, explain, validity};
@@ -12,6 +12,7 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::{AUTHORIZATION, CONNECTION, HOST, HeaderMap, HeaderValue, UPGRADE, USER_AGENT};
 use hyper::{Method, Request, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
+use percent_encoding::percent_decode_str;
 use proto::time::{MonoTime, human};
 use rustls_pki_types::ServerName;
 use std::collections::BTreeMap;
@@ -101,8 +102,8 @@ pub struct HttpResponse {
     pub headers: HeaderMap,
     /// Body.
     pub body: Bytes,
-    /// When the certificate of the server expires, in seconds since 1970; `None` without TLS.
-    pub certificate_until: Option<u64>,
+    /// From when until when the certificate of the server is valid, in seconds since 1970; `None` without TLS.
+    pub validity: Option<(u64, u64)>,
 }
 
 impl HttpResponse {
@@ -129,19 +130,8 @@ pub struct HttpClient {
 impl HttpClient {
     /// Reads the certificates that the options name.
     pub fn new(options: &HttpOptions) -> Result<Self, TlsError> {
-        let authorization = options
-            .authentication
-            .as_ref()
-            .and_then(|(user, password)| {
-                let pair = format!("{user}:{}", password.reveal());
-                let text = format!(
-                    "Basic {}",
-                    base64::engine::general_purpose::STANDARD.encode(pair)
-                );
-                let mut value = HeaderValue::from_str(&text).ok()?;
-                value.set_sensitive(true);
-                Some(value)
-            });
+        let login = options.authentication.as_ref();
+        let authorization = login.and_then(|(user, password)| basic(user, password.reveal()));
         Ok(Self {
             tls: ClientFiles::new("ctl", options.tls.clone(), Vec::new())?,
             authorization,
@@ -161,6 +151,38 @@ impl HttpClient {
             Ok(result) => result,
             Err(_) => Err(HttpError::Timeout(limit)),
         }
+    }
+
+    /// Sends one request to a server that is no member, with these headers. A user and a password in the URL become
+    /// basic authentication, and the errors may quote the URL.
+    pub async fn request_outside(
+        &self,
+        method: Method,
+        url: &str,
+        headers: &[(&'static str, &'static str)],
+        body: Option<String>,
+        limit: Duration,
+    ) -> Result<StatusCode, HttpError> {
+        let mut target = Target::parse(url)?;
+        let mut login = None;
+        if let Some((user, address)) = target.authority.clone().rsplit_once('@') {
+            let (user, password) = user.split_once(':').unwrap_or((user, ""));
+            let [user, password] =
+                [user, password].map(|text| percent_decode_str(text).decode_utf8_lossy());
+            (login, target.authority) = (basic(&user, &password), address.to_owned());
+        }
+        let mut request = self.build(method, &target, body)?;
+        request
+            .headers_mut()
+            .extend(login.map(|value| (AUTHORIZATION, value)));
+        for (name, value) in headers {
+            request
+                .headers_mut()
+                .insert(*name, HeaderValue::from_static(value));
+        }
+        let exchange = async { self.connect(url, &target).await?.send(request).await };
+        let response = tokio::time::timeout(limit, exchange).await;
+        Ok(response.map_err(|_| HttpError::Timeout(limit))??.status)
     }
 
     /// `GET` of a URL that is polled, with the overall timeout `limit`. The connection is reused, which saves a TLS
@@ -281,7 +303,7 @@ impl HttpClient {
             .map_err(|err| target.failed(std::io::Error::new(err.kind(), explain(&err))))?;
         let certificates = stream.get_ref().1.peer_certificates();
         let validity = certificates.and_then(|all| validity(all.first()?));
-        Connection::over(stream, validity.map(|(_, until)| until)).await
+        Connection::over(stream, validity).await
     }
 
     fn build(
@@ -306,6 +328,13 @@ impl HttpClient {
             .body(Full::new(Bytes::from(body.unwrap_or_default())))
             .map_err(|_| HttpError::Url(target.path.clone()))
     }
+}
+
+fn basic(user: &str, password: &str) -> Option<HeaderValue> {
+    let pair = base64::engine::general_purpose::STANDARD.encode(format!("{user}:{password}"));
+    let mut value = HeaderValue::from_str(&format!("Basic {pair}")).ok()?;
+    value.set_sensitive(true);
+    Some(value)
 }
 
 /// A parsed URL.
@@ -368,7 +397,7 @@ impl Target {
 /// An open connection. It is closed when it is dropped.
 struct Connection {
     sender: SendRequest<Full<Bytes>>,
-    certificate_until: Option<u64>,
+    validity: Option<(u64, u64)>,
     /// The future that performs the connection's I/O; it never completes. It is polled only during
     /// a request, so that no background task outlives the request.
     driver: Pin<Box<dyn Future<Output = !> + Send>>,
@@ -391,7 +420,7 @@ pub fn tls_failure(err: &dyn std::error::Error) -> Option<String> {
 }
 
 impl Connection {
-    async fn over<S>(stream: S, certificate_until: Option<u64>) -> Result<Self, HttpError>
+    async fn over<S>(stream: S, validity: Option<(u64, u64)>) -> Result<Self, HttpError>
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
@@ -406,7 +435,7 @@ impl Connection {
         });
         Ok(Self {
             sender,
-            certificate_until,
+            validity,
             driver,
         })
     }
@@ -443,7 +472,7 @@ impl Connection {
             status: head.status,
             headers: head.headers,
             body: body.map_err(HttpError::Broken)?.to_bytes(),
-            certificate_until: self.certificate_until,
+            validity: self.validity,
         })
     }
 }

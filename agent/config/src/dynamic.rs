@@ -191,11 +191,13 @@ pub fn usable(
     (usable, problems)
 }
 
-/// Removes the keys of `garden.backup` that are secrets or may be, and lists the known ones.
+/// Removes the keys of `garden` that are secrets or may be, and lists the known ones.
 fn remove_secrets(usable: &mut Map<String, Value>, document: &Map<String, Value>) -> Vec<Problem> {
     let mut problems = Vec::new();
-    for key in keys::BACKUP_LOCAL {
-        let key = format!("garden.backup.{}", key.path);
+    let of_backup = keys::BACKUP_LOCAL
+        .iter()
+        .map(|key| format!("garden.backup.{}", key.path));
+    for key in of_backup.chain([String::from("garden.notify")]) {
         let parts: Vec<&str> = key.split('.').collect();
         if at(usable, &parts).is_some_and(|value| !value.is_null()) {
             merge::set(usable, &parts, Value::Null);

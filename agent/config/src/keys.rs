@@ -262,6 +262,12 @@ pub const KEYS: &[Key] = &[
     key("garden.restore_method", Text, "", "For `gardenctl restore`: a shell command that restores a backup from before `$TARGET_TIME` into `$DATA_DIR`.").env("GARDEN_RESTORE_METHOD"),
     key("garden.new_archive", Text, "", "For `gardenctl upgrade`: a shell command that prepares the WAL archive for version `$PG_VERSION` in `$DATA_DIR`.").env("GARDEN_NEW_ARCHIVE"),
     key("garden.pooler_authentication", Section, "", "The login to the admin consoles of garden.poolers."),
+    key("garden.proxies", TextOrTexts, "", "Addresses, as host:port, through which a login must reach the primary. The superuser logs in, or garden.pooler_authentication at a console of garden.poolers. The proxies of `gardenctl join` need no entry.").env("GARDEN_PROXIES"),
+    key("garden.notify", Section, "", "Who is told of problems. These keys are never read from etcd."),
+    key("garden.notify.webhook", Text, "", "URL that gets each message as JSON. Slack, Discord and ntfy show it.").env("GARDEN_NOTIFY_WEBHOOK"),
+    key("garden.notify.command", Text, "", "Shell command that gets each message on its standard input, and a title in `$SUBJECT`.").env("GARDEN_NOTIFY_COMMAND"),
+    key("garden.notify.heartbeat", Text, "", "URL that is requested every minute while clients are served.").env("GARDEN_NOTIFY_HEARTBEAT"),
+    key("garden.notify.check", Flag, "true", "Warn if nobody would be told of a problem.").env("GARDEN_NOTIFY_CHECK"),
     key("garden.backup", Section, "", "Backups, their repository and trial restores."),
 ];
 
@@ -483,6 +489,8 @@ mod tests {
                 "restore_method",
                 "new_archive",
                 "pooler_authentication",
+                "proxies",
+                "notify",
                 "backup",
                 "compact_etcd",
                 "pid_namespace",

@@ -37,10 +37,18 @@ pub(super) fn unknown_keys(doc: &Map<String, Value>, origins: &Origins) -> Vec<S
         }
     }
     for section in [
-        "log", "restapi", "ctl", "etcd", "etcd3", "watchdog", "garden",
+        "log",
+        "restapi",
+        "ctl",
+        "etcd",
+        "etcd3",
+        "watchdog",
+        "garden",
+        "garden.notify",
     ] {
         let known = keys::of(if section == "etcd" { "etcd3" } else { section });
-        let Some(map) = doc.get(section).and_then(Value::as_object) else {
+        let path: Vec<&str> = section.split('.').collect();
+        let Some(map) = super::dynamic::at(doc, &path).and_then(Value::as_object) else {
             continue;
         };
         for key in map.keys().filter(|key| !known.contains(&key.as_str())) {

@@ -27,6 +27,7 @@ pub mod layout;
 pub mod limits;
 mod local;
 pub mod merge;
+pub mod notify;
 mod origins;
 pub mod placeholders;
 pub mod rules;

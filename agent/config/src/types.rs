@@ -36,6 +36,10 @@ pub struct AgentConfig {
     pub pooler_authentication: Credentials,
     /// The commands for upgrades and restores. They are never read from etcd.
     pub commands: Commands,
+    /// `garden.notify`. It is never read from etcd.
+    pub notify: crate::notify::Notify,
+    /// `garden.proxies`, each as host and port.
+    pub proxies: Vec<String>,
     /// `garden.backup`.
     pub backup: crate::Backup,
     /// The bootstrap settings. With `None`, this member never initializes a cluster.

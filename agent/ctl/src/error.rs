@@ -15,6 +15,14 @@ pub struct Stranger(pub Identity);
 /// Why a command has failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CtlError {
+    /// etcd cannot be read, and certificates have expired.
+    #[error("the certificate of {of} has expired, so this command has failed")]
+    Expired {
+        /// The servers and files that they belong to.
+        of: String,
+        /// The error of etcd.
+        source: EtcdError,
+    },
     /// An error message that scripts may match, with advice.
     #[error("{text}")]
     Says {
@@ -133,6 +141,9 @@ impl CtlError {
             }
             Self::Config(_) => {
                 "correct the configuration; `garden-agent --validate-config FILE` checks all of it"
+            }
+            Self::Expired { .. } => {
+                "renew it, for example with `gardenctl make-certs --renew`; the servers need no restart. Until then, the state of the cluster is unknown"
             }
             Self::Etcd(EtcdError::Credentials(_)) => {
                 "set etcd3.username and etcd3.password, or PATRONI_ETCD3_USERNAME and _PASSWORD"

@@ -44,11 +44,10 @@ mod sites;
 pub use output::{console, moment};
 pub use reports::timeline;
 
-/// The checks of `doctor`, for the agent's metrics.
+/// The checks of `doctor`, as an agent runs them.
 pub mod unattended {
     pub use crate::access::session::Unattended;
-    pub use crate::doctor::ACCESS_TO_ETCD;
-    pub use crate::doctor::unattended::findings;
+    pub use crate::doctor::unattended::diagnosis;
 }
 
 use access::session::Session;
@@ -240,6 +239,7 @@ async fn run_on_cluster(cli: Cli) -> CtlResult<()> {
         Command::Lost(args) => lost::lost(session, args).await,
         Command::Explain(args) => explain::explain(session, args).await,
         Command::Doctor(args) => doctor::doctor(session, args).await,
+        Command::NotifyTest(args) => actions::notify_test::notify_test(session, args).await,
         Command::Monitoring(args) => reports::monitoring::monitoring(session, args).await,
         // `run` handles these commands, because they need no configuration.
         Command::Completion(_) | Command::Man(_) | Command::FollowMembers(_) => Ok(()),

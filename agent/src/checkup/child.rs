@@ -1,10 +1,10 @@
-//! `garden-agent checkup`: one run of the checks, which prints the number of findings as JSON.
+//! `garden-agent checkup`: one run of the checks, which prints the diagnosis as JSON.
 
-use crate::postgres::tool::{self, Tool};
+use crate::postgres::tool::{self, Output, Tool};
 use garden_config::{Loader, Source, env};
 use garden_ctl::unattended::{self, Unattended};
 use garden_guardian::note::chain;
-use garden_report::metrics::doctor::Findings;
+use garden_report::diagnosis::Diagnosis;
 use std::error::Error;
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -26,16 +26,16 @@ pub struct Args {
 /// Runs the checks in this process.
 ///
 /// # Errors
-/// When the configuration cannot be read, or neither etcd nor a member responds.
+/// When the configuration cannot be read, or etcd refuses the login.
 pub fn main(args: &Args) -> Result<(), Box<dyn Error>> {
     let local = Loader::new(args.configfile.as_deref(), env::capture())?.load_any()?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    let findings = runtime.block_on(unattended::findings(local, args.options));
+    let diagnosis = runtime.block_on(unattended::diagnosis(local, args.options));
     // A DNS lookup may still hang.
     runtime.shutdown_background();
-    let text = serde_json::to_string(&findings?)?;
+    let text = serde_json::to_string(&diagnosis?)?;
     Ok(writeln!(std::io::stdout(), "{text}")?)
 }
 
@@ -44,7 +44,7 @@ pub(super) async fn run(
     source: &Source,
     options: Unattended,
     limit: Duration,
-) -> Result<Findings, String> {
+) -> Result<Diagnosis, String> {
     let variables = env::capture().into_iter();
     let mut tool = Tool::new(PROGRAM, ["checkup", "--max-age"])
         .arg(options.max_age.to_string())
@@ -57,11 +57,13 @@ pub(super) async fn run(
     if let Source::File(path) | Source::Directory(path) = source {
         tool = tool.arg("--").arg(path);
     }
-    // Starting a program waits for the disk, and the runtime's only worker also serves the health checks.
+    serde_json::from_slice(&aside(tool).await?.stdout).map_err(|err| chain(&err))
+}
+
+/// Runs a program. Starting it waits for the disk, and the runtime's only worker also serves the health checks.
+pub(super) async fn aside(tool: Tool) -> Result<Output, String> {
     let runtime = tokio::runtime::Handle::current();
     let work = move || runtime.block_on(tool::succeed(tool, &CancellationToken::new()));
     let ended = tokio::task::spawn_blocking(work).await;
-    let output = ended.map_err(|err| chain(&err))?;
-    let output = output.map_err(|err| chain(&err))?;
-    serde_json::from_slice(&output.stdout).map_err(|err| chain(&err))
+    ended.map_err(|err| chain(&err))?.map_err(|err| chain(&err))
 }

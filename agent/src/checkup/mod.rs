@@ -1,137 +1,188 @@
-//! Runs the checks of `gardenctl doctor` while Prometheus scrapes this agent, for the series `garden_doctor_*`.
+//! Runs the checks of `gardenctl doctor`, and tells the owner. [`garden_report::notify`] decides what is told.
 //!
-//! Every member runs them, so they need neither a leader nor an election. They run in a [`child`] process with its own
-//! connections, so that they cannot take the time or the memory of the HA loop. `/metrics` only reads the last result.
+//! One member, the speaker, runs them all the time. Any other does so while it is scraped, or its status page is open.
+//! They run in a [`child`] process with its own connections, so that they cannot take the time or the memory of the HA
+//! loop, and nothing waits for this task or for a receiver.
 //!
-//! The worst cases: a run that hangs is killed after [`RUN_LIMIT`], and the age of the result shows it. Checks that
-//! log in or fetch WAL would run once for each member and interval, so the agents reuse those results (`rest::recent`).
+//! The worst cases: a run that hangs is killed after three minutes, and another member speaks long before that. Checks
+//! that log in to every member or fetch WAL are too costly for each run, so the agents reuse those results
+//! (`rest::recent`), and such a finding can come half an hour late.
 
 pub mod child;
+mod deliver;
+pub(crate) mod host;
+mod state;
+mod task;
+
+pub use task::spawn;
 
 use crate::clock;
-use crate::log::Pauses;
-use garden_config::{AgentConfig, Loader};
-use garden_ctl::unattended::{ACCESS_TO_ETCD, Unattended};
-use garden_report::metrics::doctor::{Checkup, Counts, Findings};
+use crate::lease::peers::Peers;
+use garden_client::http::sibling_url;
+use garden_config::AgentConfig;
+use garden_report::diagnosis::Diagnosis;
+use garden_report::metrics::doctor::Checkup;
+use garden_report::notify::{Attempt, Message, Receiver, Times, Voice};
+use garden_report::rest::Published;
+use hyper::Method;
+use proto::ids::MemberName;
 use proto::time::MonoTime;
+use state::State;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::Notify;
+use tokio::task::{JoinHandle, JoinSet};
 
 /// The longest interval. With a longer one, a single run that sees a switchover could raise `DoctorFails`.
 const INTERVAL_MAX: Duration = Duration::from_secs(180);
 
-/// A run takes a few seconds, and about a minute if several members hang.
+/// A run takes a second, and about a minute if several members hang.
 const RUN_LIMIT: Duration = Duration::from_secs(180);
 
-/// The costly checks are repeated after this many intervals.
-const COSTLY_EVERY: u32 = 15;
+/// How long a shutdown may wait for the members to learn that it is planned.
+const LEAVE_LIMIT: Duration = Duration::from_secs(1);
+
+/// The REST server's access to the task. The default belongs to an agent that runs no checks.
+#[derive(Clone, Default)]
+pub struct Handle(Arc<Inner>);
 
 #[derive(Default)]
-struct State {
-    first_scrape: Option<MonoTime>,
-    /// Whether `/metrics` was requested since the last run began.
-    is_wanted: bool,
-    /// The last complete run, and when it ended.
-    last: Option<(MonoTime, Findings)>,
-    failed: bool,
+struct Inner {
+    state: Mutex<State>,
+    /// The status page wants a run.
+    wish: Notify,
+    /// A run has ended.
+    ended: Notify,
+    /// Held during a test message, so that requests cannot pile up programs.
+    test: tokio::sync::Mutex<()>,
 }
-
-impl State {
-    fn scrape(&mut self, interval: Duration, now: MonoTime) -> Checkup {
-        self.is_wanted = true;
-        let first = *self.first_scrape.get_or_insert(now);
-        let age = now.since(self.last.as_ref().map_or(first, |(at, _)| *at));
-        // One failed run must not end an alert, and an old finding must not raise one.
-        let recent = (self.last.as_ref()).filter(|_| age <= 2 * interval + RUN_LIMIT);
-        Checkup {
-            findings: recent.map(|(_, found)| found.clone()).unwrap_or_default(),
-            age,
-            failed: self.failed,
-        }
-    }
-}
-
-/// The REST server's access to the results. The default belongs to an agent that runs no checks.
-#[derive(Clone, Default)]
-pub struct Handle(Option<Arc<Mutex<State>>>);
 
 impl Handle {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// The last result; `None` if the checks are switched off. The call also asks for the next run.
     pub fn scrape(&self, config: &AgentConfig) -> Option<Checkup> {
-        let interval = interval(config)?;
-        Some(lock(self.0.as_ref()?).scrape(interval, clock::now()))
+        self.state().scrape(times(config), clock::now())
     }
-}
 
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-fn interval(config: &AgentConfig) -> Option<Duration> {
-    let seconds = config.garden.doctor_interval;
-    (seconds > 0).then(|| Duration::from_secs(seconds).min(INTERVAL_MAX))
-}
-
-/// Starts the task that runs the checks with the configuration of `loader`.
-pub fn spawn(loader: Loader, config: watch::Receiver<Arc<AgentConfig>>) -> Handle {
-    let state = Arc::<Mutex<State>>::default();
-    tokio::spawn(repeat(loader, config, Arc::clone(&state)));
-    Handle(Some(state))
-}
-
-async fn repeat(
-    loader: Loader,
-    config: watch::Receiver<Arc<AgentConfig>>,
-    state: Arc<Mutex<State>>,
-) {
-    // etcd logs each anonymous connection that it refuses, so a refusal is trusted until this time.
-    let mut etcd_closed_until = MonoTime::default();
-    let mut failures = Pauses::default();
-    loop {
-        let wanted = interval(&config.borrow());
-        tokio::time::sleep(wanted.unwrap_or(INTERVAL_MAX)).await;
-        let is_wanted = std::mem::take(&mut lock(&state).is_wanted);
-        let Some(interval) = wanted.filter(|_| is_wanted) else {
-            continue;
-        };
-        let max_age = interval * COSTLY_EVERY;
-        let options = Unattended {
-            max_age: max_age.as_secs(),
-            probe_etcd: clock::now() >= etcd_closed_until,
-        };
-        let result = child::run(loader.source(), options, RUN_LIMIT).await;
-        let now = clock::now();
-        lock(&state).failed = result.is_err();
-        match result {
-            Ok(findings) => {
-                if options.probe_etcd && findings.get(ACCESS_TO_ETCD) == Some(&Counts::default()) {
-                    etcd_closed_until = now + max_age;
+    /// For the status page: a recent diagnosis whose run began after `changed`, and after the last `gardenctl doctor`.
+    /// Asks for a new one in time, and waits for it for `patience` at most.
+    pub async fn current(&self, changed: MonoTime, patience: Duration) -> Option<Arc<Diagnosis>> {
+        let wait = async {
+            loop {
+                let ended = self.0.ended.notified();
+                let (found, is_wanted) = self.state().view(changed, clock::now());
+                if is_wanted {
+                    self.0.wish.notify_one();
                 }
-                lock(&state).last = Some((now, findings));
+                match found {
+                    Some(diagnosis) => return diagnosis,
+                    None => ended.await,
+                }
             }
-            Err(why) if failures.problem(&why, now, max_age) => {
-                tracing::warn!("the checks of doctor for the metrics could not run: {why}");
-            }
-            Err(_) => {}
+        };
+        tokio::time::timeout(patience, wait).await.ok()
+    }
+
+    /// Notes that `gardenctl doctor` has found something that the last diagnosis may lack.
+    pub fn outdate(&self) {
+        self.state().outdated = clock::now();
+    }
+
+    /// The document of `GET /garden/notify`.
+    pub fn voice(&self, config: &AgentConfig, published: &Published) -> Voice {
+        self.state()
+            .voice(config, published.view.is_none(), clock::now())
+    }
+
+    /// Notes that the agent of this member is being stopped on purpose.
+    pub fn note_leave(&self, name: MemberName, config: &AgentConfig) {
+        if let Some(times) = times(config) {
+            self.state().watcher.note_leave(name, times, clock::now());
         }
     }
+
+    /// Sends a test to each receiver; `None` while another test is running.
+    pub async fn test(&self, config: &AgentConfig) -> Option<Vec<Attempt>> {
+        let _turn = self.0.test.try_lock().ok()?;
+        let message = Message::test();
+        let (mut results, beat) = tokio::join!(
+            deliver::message(config, &message),
+            deliver::heartbeat(config)
+        );
+        results.extend(beat);
+        self.state().note_attempts(&results, clock::now());
+        let attempt = |(receiver, result): (Receiver, Result<(), String>)| Attempt {
+            receiver,
+            age_ms: 0,
+            error: result.err(),
+        };
+        Some(results.into_iter().map(attempt).collect())
+    }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+fn times(config: &AgentConfig) -> Option<Times> {
+    let seconds = config.garden.doctor_interval;
+    (seconds > 0).then(|| Times(Duration::from_secs(seconds).min(INTERVAL_MAX)))
+}
 
-    #[test]
-    fn findings_outlast_one_failed_run_and_then_only_their_age_remains() {
-        let at = |seconds| MonoTime::default() + Duration::from_secs(seconds);
-        let (mut state, interval) = (State::default(), Duration::from_secs(120));
-        assert_eq!(state.scrape(interval, at(100)), Checkup::default());
-        assert_eq!(state.scrape(interval, at(150)).age.as_secs(), 50);
-        let findings = Findings::from([(String::from("etcd"), Counts::default())]);
-        state.last = Some((at(200), findings.clone()));
-        assert_eq!(state.scrape(interval, at(600)).findings, findings);
-        let late = state.scrape(interval, at(700));
-        assert_eq!((late.findings.len(), late.age.as_secs()), (0, 500));
+/// The addresses of all agents. One that has lost its key may still run, and speak.
+fn agents(published: &Published) -> BTreeMap<MemberName, String> {
+    let Some(view) = &published.last_view else {
+        return BTreeMap::new();
+    };
+    let mut urls = view
+        .failsafe
+        .as_ref()
+        .map(|list| list.members.clone())
+        .unwrap_or_default();
+    for (name, entry) in &view.members {
+        match entry
+            .record
+            .api_url
+            .clone()
+            .filter(|_| entry.record.capabilities.is_some())
+        {
+            Some(url) => urls.insert(name.clone(), url),
+            None => urls.remove(name),
+        };
+    }
+    urls
+}
+
+/// Tells all agents, and so whichever speaks next, that this one is stopped on purpose. One that misses it tells the
+/// owner of a lost member.
+pub fn announce_leave(peers: &Peers, published: &Published) -> JoinHandle<()> {
+    let body = serde_json::json!({"member": published.settings.me}).to_string();
+    let mut requests = JoinSet::new();
+    for url in agents(published)
+        .values()
+        .flat_map(|url| sibling_url(url, "garden/leave"))
+    {
+        let (client, body) = (peers.client(), body.clone());
+        requests.spawn(async move {
+            client
+                .request(Method::POST, &url, Some(body), LEAVE_LIMIT)
+                .await
+        });
+    }
+    tokio::spawn(async move { drop(requests.join_all().await) })
+}
+
+/// For a parked member, which runs no checks: tells the owner if that lasts. Each such member speaks for itself.
+pub async fn while_parked(config: &AgentConfig) -> ! {
+    let Some(times) = times(config) else {
+        std::future::pending::<!>().await
+    };
+    let mut pause = times.quiet();
+    loop {
+        tokio::time::sleep(pause).await;
+        let results =
+            deliver::message(config, &Message::parked(&config.name.as_str().into())).await;
+        let is_told = results.iter().any(|(_, result)| result.is_ok());
+        pause = if is_told { times.day() } else { times.quiet() };
     }
 }

@@ -143,7 +143,7 @@ enum Command {
     /// The archive_command of garden.backup (started by PostgreSQL)
     #[command(hide = true)]
     ArchivePush(crate::backup::repository::gate::Args),
-    /// One run of doctor for the metrics (started by the agent)
+    /// One run of doctor (started by the agent)
     #[command(hide = true)]
     Checkup(crate::checkup::child::Args),
     /// Create a staging cluster from the backups of another cluster, and run its agent

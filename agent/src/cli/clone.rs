@@ -184,7 +184,7 @@ fn document(args: &Args, original: &LocalConfig) -> Result<Value> {
             "authentication": {"username": "admin", "password": password()?},
         },
         "watchdog": {"mode": "off"},
-        "garden": {"bootstrap_exit_status": true, "compact_etcd": false, "backup": backup},
+        "garden": {"bootstrap_exit_status": true, "compact_etcd": false, "backup": backup, "notify": {"check": false}},
         "bootstrap": {"method": "backup", "backup": method, "dcs": {"postgresql": {"pg_hba": rules}}},
         "postgresql": {
             "listen": args.listen,

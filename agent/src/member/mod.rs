@@ -230,6 +230,8 @@ struct Member {
     exit: Option<(u8, String)>,
     /// The shutdown parks the member, instead of ending the process.
     parking: bool,
+    /// The requests that tell the other members of a planned shutdown.
+    leave: Option<tokio::task::JoinHandle<()>>,
     /// `gardenctl replace` has removed this host.
     replaced: bool,
     /// The end of the temporary `nofailover`.
@@ -259,7 +261,12 @@ impl Member {
             wake_at = decision.wake_at;
             self.act(decision);
             if let Some((code, why)) = self.exit.take() {
-                return self.finish(code, &why).await;
+                let leave = self.leave.take();
+                let ending = self.finish(code, &why).await;
+                if let Some(requests) = leave {
+                    let _ = requests.await;
+                }
+                return ending;
             }
         }
     }

@@ -114,6 +114,7 @@ pub(super) async fn stay_parked(loader: Loader, first: Meaning) -> Result<Ending
         _ = terminate.recv() => Ending::Exit(0),
         _ = interrupt.recv() => Ending::Exit(0),
         Some(RestRequest::Unpark) = received.recv() => Ending::Again,
+        never = crate::checkup::while_parked(&config) => never,
     };
     rest.shutdown(REST_STOP_LIMIT).await;
     Ok(ending)

@@ -32,7 +32,13 @@ impl Member {
             postgres: self.context.clone(),
             loader: Some(self.loader.clone()),
             backup,
-            checkup: crate::checkup::spawn(self.loader.clone(), self.config.subscribe()),
+            checkup: crate::checkup::spawn(
+                self.loader.clone(),
+                self.config.subscribe(),
+                self.published.subscribe(),
+                self.peers.clone(),
+                Arc::new(self.etcd.clone()),
+            ),
         }
     }
 

@@ -21,6 +21,10 @@ impl Member {
         if systemd::listens() {
             requests.urgency = Urgency::Awaited;
         }
+        self.leave = Some(crate::checkup::announce_leave(
+            &self.peers,
+            &self.published.borrow(),
+        ));
     }
 
     /// Shuts down if `gardenctl replace` has removed this host. The exit status is 0, so systemd does not restart it.

@@ -364,6 +364,7 @@ fn assemble(parts: Parts) -> (Member, Channels) {
         problems: crate::log::Pauses::default(),
         exit: None,
         parking: false,
+        leave: None,
         replaced: false,
         abstains_until: None,
     };

@@ -8,8 +8,11 @@ use garden_config::{AgentConfig, placeholders};
 use garden_report::rest::preflight::{Problem, Topic};
 use std::path::Path;
 
-/// The file, line and type of each `trust` rule. PostgreSQL 16 has added `file_name`.
-const TRUST: &str = "SELECT coalesce(to_jsonb(r)->>'file_name', current_setting('hba_file')), line_number, type \
+/// The file, line and type of each `trust` rule, and whether it admits an address other than loopback. `samehost`
+/// does, because a proxy on this host brings its clients there. PostgreSQL 16 has added `file_name`.
+const TRUST: &str = "SELECT coalesce(to_jsonb(r)->>'file_name', current_setting('hba_file')), line_number, type, \
+    type <> 'local' AND CASE WHEN netmask IS NULL THEN address <> 'localhost' \
+        ELSE NOT (address = '::1' AND netmask LIKE '%:ffff' OR address LIKE '127.%' AND netmask LIKE '255.%') END \
     FROM pg_hba_file_rules r WHERE auth_method = 'trust' ORDER BY 1, 2";
 
 /// The problems that the configuration shows.
@@ -30,26 +33,33 @@ pub(super) fn of_configuration(config: &AgentConfig) -> Vec<Problem> {
     passwords.into_iter().chain(rest).collect()
 }
 
-/// The `trust` rules that no configuration names, such as those of `initdb`.
-pub(super) async fn unnamed_trust(ctx: &PgContext) -> Result<Vec<Problem>, Failed> {
+/// The `trust` rules that no configuration names, such as those of `initdb`, and the named ones for other hosts.
+pub(super) async fn trust(ctx: &PgContext) -> Result<Vec<Problem>, Failed> {
     let (client, config) = (session(ctx, None).await?, ctx.config());
-    let mut rules: Vec<(String, i32, String)> = Vec::new();
+    let mut rules: Vec<(String, i32, String, bool)> = Vec::new();
     for row in client.query(TRUST, &[]).await? {
-        rules.push((row.try_get(0)?, row.try_get(1)?, row.try_get(2)?));
+        rules.push((
+            row.try_get(0)?,
+            row.try_get(1)?,
+            row.try_get(2)?,
+            row.try_get(3)?,
+        ));
     }
     let find = move || {
-        let mut places = Vec::new();
-        for (file, number, kind) in rules {
+        let (mut places, mut is_open) = (Vec::new(), false);
+        for (file, number, kind, is_remote) in rules {
             let text = disk::read_small(Path::new(&file)).ok()??;
             let text = String::from_utf8_lossy(&text);
             let line = text.lines().nth(usize::try_from(number - 1).ok()?)?;
             if !is_named(&config, line, &kind) {
                 places.push((file, number));
+            } else {
+                is_open |= is_remote;
             }
         }
-        Some(places)
+        Some((places, is_open))
     };
-    let places = disk::on_disk(find)
+    let (places, is_open) = disk::on_disk(find)
         .await
         .flatten()
         .ok_or_else(Failed::silent)?;
@@ -65,7 +75,12 @@ pub(super) async fn unnamed_trust(ctx: &PgContext) -> Result<Vec<Problem>, Faile
         Some(Problem::new(Topic::Trust, text))
     };
     let files = places.chunk_by(|one, next| one.0 == next.0);
-    Ok(files.filter_map(problem).collect())
+    let named = is_open.then(|| {
+        let text = "a trust rule lets clients from other hosts in without a password. Change it to scram-sha-256 in \
+                    postgresql.pg_hba, with `gardenctl edit-config` or in the member's file, or else in pg_hba.conf";
+        Problem::new(Topic::RemoteTrust, text)
+    });
+    Ok(files.filter_map(problem).chain(named).collect())
 }
 
 /// Whether the owner has asked for this line: in a list of rules, or with an option of `initdb`.

@@ -40,7 +40,7 @@ pub async fn problems(ctx: &PgContext, view: &ClusterView) -> Vec<Problem> {
         disk::on_disk(move || files::problems(&on_disk)),
         checked("what pg_rewind needs", rewind::problems(ctx)),
         checked("shared_preload_libraries", missing_libraries(ctx)),
-        checked("pg_hba.conf", doors::unnamed_trust(ctx)),
+        checked("pg_hba.conf", doors::trust(ctx)),
         checked("transaction IDs", wraparound::problem(ctx, view)),
         pages
     );

@@ -2,6 +2,7 @@
 
 use crate::backup::recovery::Programs;
 use crate::postgres::context::Archiving;
+use crate::postgres::observe::archiver;
 use crate::postgres::{PgContext, connect};
 use anyhow::{Result, bail, ensure};
 use garden_backup::copy::Archived;
@@ -56,7 +57,10 @@ pub(super) async fn catch_up(programs: &Programs) -> Result<Option<Timeline>> {
         }
         ensure!(
             failures - failures_then < ATTEMPTS,
-            "archiving fails, and {left} WAL files wait; PostgreSQL's log has the cause"
+            "archiving fails, and {left} WAL files wait: {}",
+            archiver::last_error(programs.ctx.data_dir())
+                .await
+                .unwrap_or("PostgreSQL's log has the cause".into())
         );
         programs.doing(format!("{left} WAL files are not archived yet"));
         programs.pause().await?;

@@ -20,6 +20,7 @@ mod archive;
 mod backup;
 mod certificates;
 mod checkers;
+mod checkup;
 mod config;
 mod connections;
 mod conversation;
@@ -83,7 +84,7 @@ pub struct RestState {
     pub postgres: PgContext,
     /// The state of backups, and the way to request one.
     pub backup: crate::backup::schedule::Handle,
-    /// The findings of `doctor`, for the metrics.
+    /// The diagnosis, and its messages.
     pub checkup: crate::checkup::Handle,
 }
 

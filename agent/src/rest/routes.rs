@@ -7,7 +7,7 @@ use super::extract::{BODY_BYTES_MAX, Parameters};
 use super::report;
 use super::shared::{Caller, Shared};
 use super::{
-    archive, backup, config, copy, handover, heartbeats, jobs, lost, maintenance, openapi,
+    archive, backup, checkup, config, copy, handover, heartbeats, jobs, lost, maintenance, openapi,
     procedure, profile, read, recent, targets, ui,
 };
 use axum::Router;
@@ -107,6 +107,11 @@ pub(super) fn router(shared: Arc<Shared>) -> Router {
         .on(operation("POST", "backup/verify", Checked, Optional, &[202, 400, 401, 403, 409, 503], "Run a trial restore. Only the leader accepts it."), backup::verify)
         .on(operation("POST", "backup/take-over", Checked, NoBody, &[202, 401, 403, 409, 503], "Make this cluster the one that writes to the repository. Only the leader accepts it."), backup::take_over)
         .on(operation("GET", "garden/profile", Members, NoBody, &[200, 401, 403, 503], "The settings, access rules and certificate with which this member would lead."), profile::show)
+        .on(operation("GET", "garden/host", Members, NoBody, &[200, 401, 403], "Logs in through this member's proxies, and reads the free space of its disks."), checkup::host)
+        .on(operation("DELETE", "garden/diagnosis", Members, NoBody, &[200, 401, 403], "The status page must not show the findings of earlier checks. `gardenctl doctor` sends this when it has findings."), checkup::outdate)
+        .on(operation("GET", "garden/notify", Members, NoBody, &[200, 401, 403], "Whether this member can send messages, and what the owner has been told."), checkup::voice)
+        .on(operation("POST", "garden/notify", Members, NoBody, &[200, 401, 403, 409], "Send a test to each receiver in garden.notify, and respond with the results."), checkup::test)
+        .on(operation("POST", "garden/leave", Members, Mandatory, &[200, 400, 401, 403, 411], "The agent of `member` is stopped on purpose, so its absence is not told for a while. An agent sends this."), checkup::leave)
         .on(operation("GET", "garden/lost", Checked, NoBody, &[200, 401, 403], "The diverged WAL that this member has discarded, with its commits by table."), lost::list)
         .on(operation("POST", "garden/lost", Checked, NoBody, &[200, 401, 403, 409], "Allow this member to discard the commits for which it awaits approval."), lost::approve)
         .on(operation("GET", "garden/heartbeats", Leader, NoBody, &[101, 401, 403, 426, 503], "The leader opens the connection for its heartbeats."), heartbeats::open)

@@ -23,6 +23,7 @@ mod log_phrases;
 mod lost;
 mod monitoring;
 mod networked;
+mod notifications;
 mod one_primary;
 mod pages;
 mod patroni;

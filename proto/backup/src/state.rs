@@ -42,6 +42,9 @@ pub struct State {
     pub abandoned: Vec<String>,
     /// The newest period in which every moment can be restored.
     pub restorable: Option<Restorable>,
+    /// The backups have not been compared with the cluster's history, which needs a running primary. `restorable` is
+    /// then empty, and means nothing.
+    pub is_unjudged: bool,
     /// The last gap in the archive, while backups from before it are kept.
     pub gap: Option<Gap>,
     /// When the next backup is due. It stays in the past while that backup runs or fails.

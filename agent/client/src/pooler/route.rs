@@ -6,6 +6,7 @@ use garden_guardian::note::chain;
 use proto::config::{Pooler, host_and_port};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
+use tokio_postgres::SimpleQueryMessage;
 
 /// The fixed wait if it is impossible to test which server PgBouncer's connections reach.
 const UNPROBED: Duration = Duration::from_secs(1);
@@ -55,13 +56,22 @@ impl Route<'_> {
 
     /// Whether a new connection to this address reaches a primary.
     pub async fn probe(self, address: &str) -> Result<bool, ConnectError> {
+        self.holds(address, "NOT pg_catalog.pg_is_in_recovery()")
+            .await
+    }
+
+    /// Whether this condition is true in a new connection to this address.
+    pub async fn holds(self, address: &str, condition: &str) -> Result<bool, ConnectError> {
         let address =
             host_and_port(address).ok_or_else(|| ConnectError::NoAddress(address.into()))?;
         let query = async {
             let client = postgres::plain(address, self.database, self.user).await?;
-            let row = client.query_one("SELECT NOT pg_catalog.pg_is_in_recovery()", &[]);
-            let primary = row.await.and_then(|row| row.try_get::<_, bool>(0));
-            primary.map_err(|err| ConnectError::Other(chain(&err)))
+            // PgBouncer may not support prepared statements.
+            let rows = client.simple_query(&format!("SELECT {condition}")).await;
+            let rows = rows.map_err(|err| ConnectError::Other(chain(&err)))?;
+            Ok(rows
+                .iter()
+                .any(|row| matches!(row, SimpleQueryMessage::Row(row) if row.get(0) == Some("t"))))
         };
         let silent =
             || ConnectError::Silent(format!("no response within {} s", PROBE_LIMIT.as_secs()));

@@ -58,7 +58,7 @@ pub(super) fn build(
         .ok_or_else(|| top.missing("scope", "the cluster's name"))?;
     refuse_citus(&top)?;
     let section = |name: &str| Section::of(local, name, origins, &notes);
-    let (garden, pooler_authentication, commands) = garden::build(&section("garden")?, variables)?;
+    let garden = garden::build(&section("garden")?, variables)?;
     let restapi_section = section("restapi")?;
     let restapi = restapi::restapi(&restapi_section)?;
     let mut config = AgentConfig {
@@ -68,14 +68,16 @@ pub(super) fn build(
         ctl: restapi::ctl(&section("ctl")?, &restapi_section)?,
         restapi,
         etcd: EtcdConfig {
-            compact: garden.compact_etcd,
+            compact: garden.settings.compact_etcd,
             ..etcd::build(&top)?
         },
         tags: sections::tags(&section("tags")?),
         watchdog: sections::watchdog(&section("watchdog")?)?,
-        garden,
-        pooler_authentication,
-        commands,
+        garden: garden.settings,
+        pooler_authentication: garden.pooler_authentication,
+        commands: garden.commands,
+        notify: garden.notify,
+        proxies: garden.proxies,
         backup: backup::build(&top, dynamic, variables, &scope),
         bootstrap: sections::bootstrap(local, &section("bootstrap")?)?,
         postgresql: postgres::build(&section("postgresql")?, dynamic, &scope)?,
@@ -129,7 +131,7 @@ pub(super) fn pooler_authentication(
 ) -> Result<Credentials, ConfigError> {
     let notes = Notes::default();
     let section = Section::of(local, "garden", origins, &notes)?;
-    Ok(garden::build(&section, variables)?.1)
+    Ok(garden::build(&section, variables)?.pooler_authentication)
 }
 
 fn name(top: &Section<'_>) -> Result<String, ConfigError> {

@@ -126,6 +126,13 @@ impl Session {
         }
         let urls = cluster.contacts();
         let answers = judged(self.ask_all(scope, &urls, None, ASK_LIMIT).await.iter())?;
+        // Failed handshakes and error pages say nothing about the cluster.
+        if !answers
+            .values()
+            .any(|answer| matches!(answer, Answer::Status(_)))
+        {
+            return None;
+        }
         cluster.heard = live::refresh(&mut cluster.view, &answers);
         live::name_leader(&mut cluster.view);
         // Word the age as a lower bound. For some seconds, members confirm each other's cached keys
@@ -137,6 +144,9 @@ impl Session {
         };
         let writes = match cluster.leader() {
             Some(_) => "",
+            None if answers.values().any(|answer| *answer == Answer::Other) => {
+                ", and it is not known whether a member leads"
+            }
             None => ", and as nobody leads, there are no writes until etcd is back",
         };
         console::note(&format!(
@@ -295,7 +305,7 @@ mod tests {
             status: StatusCode::OK,
             headers: HeaderMap::new(),
             body: body.to_owned().into(),
-            certificate_until: None,
+            validity: None,
         })
     }
 

@@ -134,6 +134,11 @@ impl Session {
         })
     }
 
+    /// Whether an agent runs the checks.
+    pub fn is_unattended(&self) -> bool {
+        self.unattended.is_some()
+    }
+
     /// Whether `doctor` tries to read etcd without credentials.
     pub fn probes_etcd(&self) -> bool {
         self.unattended.is_none_or(|options| options.probe_etcd)
@@ -195,11 +200,31 @@ impl Session {
     /// Reads a cluster for a command that changes it. A cluster without keys in etcd is returned as empty.
     pub async fn cluster(&self, scope: &str, group: Group) -> CtlResult<Cluster> {
         let etcd = self.etcd(scope, group)?;
-        let snapshot = etcd.read(ETCD_LIMIT).await?;
+        let snapshot = match etcd.read(ETCD_LIMIT).await {
+            Ok(snapshot) => snapshot,
+            Err(err) => return Err(self.cause_of(err).await),
+        };
         let mut cluster = Cluster::new(scope, group.group, snapshot, etcd);
         self.note_system(&cluster);
         self.refresh(&mut cluster).await;
         Ok(cluster)
+    }
+
+    /// The error of a command that cannot read etcd. An expired certificate looks like an etcd that is down.
+    async fn cause_of(&self, err: EtcdError) -> CtlError {
+        let of = match err {
+            EtcdError::Unreachable { .. } => {
+                crate::doctor::certificates::expired(&self.config).await
+            }
+            _ => Vec::new(),
+        };
+        match of.is_empty() {
+            true => CtlError::Etcd(err),
+            false => CtlError::Expired {
+                of: of.join(", of "),
+                source: err,
+            },
+        }
     }
 
     /// Makes the members prove the system identifier, too. An upgrade by hand, in pause, changes theirs before etcd's.
@@ -240,8 +265,10 @@ impl Session {
             }
             Err(err @ (EtcdError::Unreachable { .. } | EtcdError::OtherCluster { .. })) => {
                 let why = err.to_string();
-                let cluster = self.ask_members(scope, group, etcd, &why).await;
-                cluster.ok_or(CtlError::Etcd(err))
+                match self.ask_members(scope, group, etcd, &why).await {
+                    Some(cluster) => Ok(cluster),
+                    None => Err(self.cause_of(err).await),
+                }
             }
             Err(err) => Err(err.into()),
         }

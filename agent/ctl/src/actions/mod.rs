@@ -3,6 +3,7 @@
 mod fallback;
 pub mod handover;
 pub mod member_actions;
+pub mod notify_test;
 mod old_primary;
 pub mod pause;
 pub mod preferred;

@@ -464,6 +464,16 @@ pub struct Explain {
 }
 
 #[derive(Clone, Debug, Args)]
+pub struct NotifyTest {
+    /// Cluster. Default: scope in the configuration
+    pub cluster_name: Option<String>,
+    /// The member that sends. Default: each one
+    pub member: Option<String>,
+    #[command(flatten)]
+    pub group: Group,
+}
+
+#[derive(Clone, Debug, Args)]
 pub struct Doctor {
     /// Cluster. Default: scope in the configuration
     pub cluster_name: Option<String>,
@@ -472,6 +482,9 @@ pub struct Doctor {
     /// Also show the checks that passed
     #[arg(long)]
     pub all: bool,
+    /// Exit with 1 also after a warning
+    #[arg(long)]
+    pub strict: bool,
     /// Also measure what synchronous commits would cost, with a few empty transactions
     #[arg(long)]
     pub commits: bool,

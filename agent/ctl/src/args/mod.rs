@@ -225,6 +225,11 @@ pub enum Command {
         after_help = "Examples:\n  gardenctl doctor\n  gardenctl doctor --all\n  gardenctl doctor --commits"
     )]
     Doctor(Doctor),
+    /// Make the members send a test message and a heartbeat to the receivers in garden.notify
+    #[command(
+        after_help = "Examples:\n  gardenctl notify-test\n  gardenctl notify-test demo node1"
+    )]
+    NotifyTest(NotifyTest),
     /// Print the scrape configuration and the alert rules of Prometheus for a cluster
     #[command(
         after_help = "Examples:\n  gardenctl monitoring\n  gardenctl monitoring --directory monitoring"

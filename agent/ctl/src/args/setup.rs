@@ -22,6 +22,30 @@ pub struct Init {
     /// Major version of PostgreSQL. Default: the newest that a host has
     #[arg(long, value_name = "VERSION", value_parser = clap::value_parser!(u32).range(14..100))]
     pub postgres: Option<u32>,
+    /// The URL that is told of problems, such as a webhook of Slack or Discord, or a topic of ntfy
+    #[arg(
+        long,
+        value_name = "URL",
+        env = "GARDEN_NOTIFY_WEBHOOK",
+        hide_env_values = true
+    )]
+    pub notify_webhook: Option<String>,
+    /// A shell command that gets each message on its standard input, for example to send a mail
+    #[arg(
+        long,
+        value_name = "COMMAND",
+        env = "GARDEN_NOTIFY_COMMAND",
+        hide_env_values = true
+    )]
+    pub notify_command: Option<String>,
+    /// The URL that is requested every minute while clients are served
+    #[arg(
+        long,
+        value_name = "URL",
+        env = "GARDEN_NOTIFY_HEARTBEAT",
+        hide_env_values = true
+    )]
+    pub notify_heartbeat: Option<String>,
     /// The S3 server, as host or host:port. Default: Amazon's
     #[arg(long, value_name = "HOST")]
     pub s3_endpoint: Option<String>,

@@ -2,6 +2,7 @@
 
 use super::notes::Notes;
 use super::{Agent, Documents, Patient};
+use garden_report::diagnosis::Check;
 use garden_report::overview::problems;
 use garden_report::rest::live::SILENT;
 use garden_report::rest::member::{MemberReport, UNKNOWN_GUARDIAN};
@@ -9,7 +10,7 @@ use proto::ids::MemberName;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-const CHECK: &str = "agents";
+const CHECK: Check = Check::Agents;
 
 /// The largest clock difference, in seconds, that is not reported. A larger difference confuses
 /// operators and scheduled actions, but does not affect leases. The HTTP `Date` header has a
@@ -30,13 +31,15 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
                 } else {
                     "start it, or see its log"
                 };
-                notes.fail(
-                    CHECK,
-                    format!(
-                        "the agent of {name} does not answer ({}): {what}",
-                        why.error
-                    ),
-                );
+                notes
+                    .fail(
+                        CHECK,
+                        format!(
+                            "the agent of {name} does not answer ({}): {what}",
+                            why.error
+                        ),
+                    )
+                    .of(name);
                 continue;
             }
             Agent::Answers(documents) => documents,
@@ -50,15 +53,14 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
                     "the agent of {name} did not respond at first, so most checks left it out: run `gardenctl doctor` again, \
                      and check the load of its machine if this recurs"
                 ),
-            );
+            ).of(name);
         }
         clock_and_fencing(name, documents, notes);
         let scope = &patient.cluster.scope;
-        if let Some(report) = &documents.report
-            && let Some(trouble) = problems::not_reloaded(scope, name, report)
-        {
-            notes.warn(CHECK, format!("{name}: {trouble}"));
-        }
+        let report = documents.report.as_ref();
+        notes.extend(
+            report.and_then(|report| Some(problems::not_reloaded(scope, name, report)?.of(name))),
+        );
         old_guardian(name, documents, notes);
         let version = version(documents);
         versions.entry(version).or_default().push(name.as_str());
@@ -93,7 +95,7 @@ fn old_guardian(name: &MemberName, documents: &Documents, notes: &mut Notes) {
             "the guardian of {name} runs version {UNKNOWN_GUARDIAN}, and those before 0.5.0 can leave a second primary \
              running: restart the service garden-agent there while that member is a standby"
         );
-        notes.warn(CHECK, text);
+        notes.warn(CHECK, text).of(name);
     }
 }
 
@@ -101,24 +103,28 @@ fn clock_and_fencing(name: &MemberName, documents: &Documents, notes: &mut Notes
     let ahead = documents.clock_ahead.unwrap_or(0);
     if ahead.abs() > CLOCK_SECONDS_MAX {
         let how = if ahead > 0 { "ahead of" } else { "behind" };
-        notes.warn(
-            CHECK,
-            format!(
-                "the clock of {name} is {} s {how} the local clock: check its time service",
-                ahead.abs()
-            ),
-        );
+        notes
+            .warn(
+                CHECK,
+                format!(
+                    "the clock of {name} is {} s {how} the local clock: check its time service",
+                    ahead.abs()
+                ),
+            )
+            .of(name);
     }
     if documents.status.get("guardian_unfit") == Some(&Value::Bool(true)) {
         let fact = "has failed the self-test, so that member cannot take over";
-        notes.fail(CHECK, format!("the guardian of {name} {fact}: see its log"));
+        notes
+            .fail(CHECK, format!("the guardian of {name} {fact}: see its log"))
+            .of(name);
     } else if documents.status.get("watchdog_failed") == Some(&Value::Bool(true)) {
         notes.fail(
             CHECK,
             format!(
                 "{name} requires a watchdog and has none, so it cannot lead: see watchdog.device"
             ),
-        );
+        ).of(name);
     }
 }
 

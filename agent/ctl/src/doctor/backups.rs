@@ -3,6 +3,7 @@
 use super::Patient;
 use super::notes::{Concern, Notes};
 use garden_backup::State;
+use garden_report::diagnosis::Check;
 use garden_report::findings::{self, Reply, Topic};
 
 /// The leader's state of the backups.
@@ -13,7 +14,7 @@ pub fn of_leader<'p>(patient: &'p Patient<'_>) -> Option<&'p State> {
 
 /// Reports the findings, or else what can be restored.
 pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
-    const CHECK: &str = "backups";
+    const CHECK: Check = Check::Backups;
     let (facts, state) = (patient.facts(), of_leader(patient));
     for finding in facts.backup_findings() {
         let concern = match (finding.topic, finding.is_urgent) {
@@ -25,7 +26,8 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
     }
     if facts.leader().is_none() {
         let text = "not checked, because there is no leader";
-        return notes.add(CHECK, Concern::Unchecked, text);
+        notes.add(CHECK, Concern::Unchecked, text);
+        return;
     }
     let summary = state.map(findings::summary).unwrap_or_default();
     notes.else_pass(CHECK, patient.backup_states(), summary);

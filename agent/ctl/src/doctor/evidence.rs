@@ -1,8 +1,10 @@
 //! `OK` needs evidence. Checks get the members' data from here, together with a record of those that sent none.
 
-use super::{Agent, Documents, Patient};
+use super::{Agent, Documents, Part, Patient};
 use garden_report::findings::Reply;
+use garden_report::notify::Voice;
 use garden_report::rest::MemberReport;
+use garden_report::rest::host::Host;
 use garden_report::rest::live::SILENT;
 use garden_report::rest::member::Slot;
 use garden_report::rest::preflight::Topic;
@@ -177,6 +179,43 @@ impl Patient<'_> {
             .iter()
             .flatten()
             .any(|problem| problem.topic == topic)
+    }
+
+    /// `GET /garden/host`.
+    pub fn hosts(&self) -> Received<'_, Host> {
+        self.parts(|documents| &documents.host)
+    }
+
+    /// `GET /garden/notify`.
+    pub fn voices(&self) -> Received<'_, Voice> {
+        self.parts(|documents| &documents.voice)
+    }
+
+    /// Responses that do not depend on the member's PostgreSQL.
+    fn parts<T>(&self, part: fn(&Documents) -> &Part<T>) -> Received<'_, T> {
+        let Received {
+            members: all,
+            mut evidence,
+        } = self.statuses();
+        let mut members = BTreeMap::new();
+        for (name, documents) in all {
+            let is_agent = self
+                .cluster
+                .view
+                .member(name)
+                .is_some_and(|record| record.capabilities.is_some());
+            let why = match part(documents) {
+                Part::Sent(sent) => {
+                    members.insert(name, sent);
+                    continue;
+                }
+                Part::Older => OLDER,
+                Part::Missing if is_agent => "no credentials in section ctl, or no response",
+                Part::Missing => PATRONI,
+            };
+            evidence.gaps.entry(name.clone()).or_insert(why);
+        }
+        Received { members, evidence }
     }
 
     /// `GET /garden/profile`.

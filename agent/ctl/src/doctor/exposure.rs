@@ -5,14 +5,12 @@ use super::notes::{Concern, Notes};
 use crate::access::cluster::Cluster;
 use garden_client::etcd::{EtcdClient, EtcdMember};
 use garden_config::{ControlConfig, EtcdConfig};
+use garden_report::diagnosis::Check;
 use hyper::Uri;
 use proto::dcs::Keyspace;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::task::JoinSet;
-
-/// The name of the check that tries to read etcd without credentials.
-pub const ACCESS_TO_ETCD: &str = "access to etcd";
 
 /// Timeout of the read without credentials.
 const LIMIT: Duration = Duration::from_secs(1);
@@ -79,7 +77,7 @@ async fn reachable_by_others(url: &str) -> Option<bool> {
 /// Reports an etcd without authentication. Whoever can write `/config` can run commands on the members, for example
 /// with `archive_command`.
 pub fn etcd(patient: &Patient<'_>, notes: &mut Notes) {
-    const CHECK: &str = ACCESS_TO_ETCD;
+    const CHECK: Check = Check::EtcdAccess;
     let with = |wanted: Access| {
         let found = patient
             .open_etcd
@@ -106,7 +104,7 @@ pub fn etcd(patient: &Patient<'_>, notes: &mut Notes) {
 /// Reports dynamic settings that a member's file overrides. A parameter may differ on purpose; an access rule such as
 /// `pg_hba` must not.
 pub fn overrides(patient: &Patient<'_>, notes: &mut Notes) {
-    const CHECK: &str = "overridden settings";
+    const CHECK: Check = Check::Overrides;
     let mut found: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     let reports = patient.reports();
     for (name, report) in reports.members {
@@ -144,7 +142,7 @@ pub fn unread_rules(patient: &Patient<'_>, notes: &mut Notes) {
                  entries are complete, write them as a list, and run `gardenctl reload {}`",
                 patient.cluster.scope
             );
-            notes.add("access rules", patient.exposure(), text);
+            notes.add(Check::AccessRules, patient.exposure(), text);
         }
     }
 }
@@ -169,7 +167,7 @@ pub fn shared_credentials(patient: &Patient<'_>, notes: &mut Notes) {
         let value = document.get(section).and_then(|section| section.get(key));
         if value.is_some_and(|value| !value.is_null()) {
             notes.warn(
-                "passwords",
+                Check::Passwords,
                 format!(
                     "{section}.{key} in the dynamic configuration has no effect, because credentials are read from each \
                      member's file only, and etcd shows it in plain text. Remove it with `gardenctl edit-config`, \

@@ -2,6 +2,7 @@
 
 use super::Patient;
 use super::notes::Notes;
+use garden_report::diagnosis::Check;
 
 /// Warns if the leader has no slot for a clone or for another member.
 pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
@@ -10,7 +11,7 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
     };
     let scope = &patient.cluster.scope;
     notes.warn(
-        "replication slots",
+        Check::Slots,
         format!(
             "all {most} replication slots of {leader} are in use, so a member whose own slot is missing or lost cannot be cloned: \
              drop a slot, or raise max_replication_slots with `gardenctl edit-config {scope}` and restart the members"

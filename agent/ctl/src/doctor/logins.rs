@@ -2,12 +2,13 @@
 
 use super::Patient;
 use super::notes::{Concern, Notes};
+use garden_report::diagnosis::Check;
 use garden_report::rest::preflight::Topic;
 use proto::core::reason::Cause;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-const CHECK: &str = "logins";
+const CHECK: Check = Check::Logins;
 
 /// A refused login: the user, the purpose, PostgreSQL's error message, and the id of the [`Cause`].
 type Problem<'p> = (&'p str, &'p str, &'p str, Option<&'p str>);

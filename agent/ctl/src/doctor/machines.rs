@@ -2,34 +2,75 @@
 //! cause a failover (`garden.patience`).
 
 use super::Patient;
-use super::notes::Notes;
-use garden_report::overview::{Severity, problems};
+use super::notes::{Concern, Notes};
+use garden_report::diagnosis::{Check, Origin};
+use garden_report::overview::problems;
+use garden_report::rest::progress::size;
+use proto::dcs::Trouble;
 use std::time::Duration;
 
-/// Reports members whose disks cannot be written, or whose postmaster does not accept connections.
+/// A disk is reported below this share of free space, and below this many bytes, which last long on a large one.
+const LITTLE: (u64, u64) = (10, 20 << 30);
+
+/// A disk with fewer bytes than this has no room for a few WAL segments.
+const NONE_LEFT: u64 = 32 << 20;
+
+/// Reports members whose disks are filling or cannot be written, or whose postmaster does not accept connections.
 pub fn health(patient: &Patient<'_>, notes: &mut Notes) {
-    const CHECK: &str = "machines";
-    let facts = patient.facts();
+    const CHECK: Check = Check::Machines;
+    let (facts, hosts) = (patient.facts(), patient.hosts());
     for (name, record) in facts.members() {
-        let Some(problem) = problems::machine(&facts, name, record) else {
+        notes.extend(problems::machine(&facts, name, record).map(|problem| problem.of(name)));
+    }
+    for (name, host) in hosts
+        .members
+        .into_iter()
+        .filter(|(name, _)| !facts.has_full_disk(name))
+    {
+        let Some(disks) = &host.disks else {
+            notes
+                .add(
+                    CHECK,
+                    Concern::Unchecked,
+                    format!("{name}: the free space of a disk could not be read"),
+                )
+                .of(name);
             continue;
         };
-        match problem.severity {
-            Severity::Critical => notes.fail(CHECK, format!("{name}: {problem}")),
-            Severity::Warning | Severity::Ok => notes.warn(CHECK, format!("{name}: {problem}")),
+        // Some network file systems report a size of zero.
+        for disk in disks
+            .iter()
+            .filter(|disk| disk.free < (disk.total / LITTLE.0).min(LITTLE.1))
+        {
+            let (free, total, advice) = (
+                size(disk.free),
+                size(disk.total),
+                Trouble::DiskFull.advice(),
+            );
+            let text = format!(
+                "{name}: the disk of {} has only {free} of {total} left. {advice}",
+                disk.path
+            );
+            match disk.free < NONE_LEFT {
+                true => notes.fail(CHECK, text).from(Origin::Cause).of(name),
+                false => notes.warn(CHECK, text).of(name),
+            };
         }
     }
     notes.else_pass(
         CHECK,
-        patient.reports().evidence,
-        "no member reports a problem with its disks or its postmaster",
+        patient
+            .reports()
+            .evidence
+            .and(hosts.evidence.of_current_agents()),
+        "no member is short of space, or reports a problem with its disks or its postmaster",
     );
 }
 
 /// Checks that `garden.patience` (how long the leader may stall without causing a failover) is well
 /// above the longest measured stall.
 pub fn stalls(patient: &Patient<'_>, notes: &mut Notes) {
-    const CHECK: &str = "patience";
+    const CHECK: Check = Check::Patience;
     let (scope, native) = (&patient.cluster.scope, &patient.cluster.config.native);
     let reports = patient.reports();
     let stalls = reports

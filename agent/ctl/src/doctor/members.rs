@@ -4,13 +4,17 @@ use super::evidence::Evidence;
 use super::notes::{Concern, Notes};
 use super::{Agent, Finding, Level, Patient};
 use crate::access::order::{self, First};
-use garden_report::overview::{Forecast, Loss, forecast, problems, verdict};
+use garden_report::diagnosis::{Check, Origin};
+use garden_report::events::{Kind, Log};
+use garden_report::overview::{Blocker, Forecast, Loss, forecast, problems, verdict};
 use garden_report::rest::MemberReport;
 use garden_report::rest::cluster::is_promoting;
 use garden_report::rest::live::SILENT;
+use garden_report::text::utc;
 use proto::config::Tags;
 use proto::dcs::{MemberRecord, RecordEntry, RecordState};
 use proto::ids::{Epoch, MemberName};
+use proto::time::WallTime;
 use serde_json::Value;
 
 fn of_leader(patient: &Patient<'_>) -> Evidence {
@@ -22,78 +26,116 @@ fn of_leader(patient: &Patient<'_>) -> Evidence {
 
 /// Checks that the cluster has exactly one leader.
 pub fn leader(patient: &Patient<'_>, notes: &mut Notes) {
-    const CHECK: &str = "leader";
+    const CHECK: Check = Check::Leader;
     let cluster = patient.cluster;
     let facts = patient.facts();
     let recovers = |record| cluster.config.standby_cluster.is_none() && is_promoting(record);
-    match (cluster.leader(), cluster.leader_member()) {
-        (Some(_), Some((name, record))) if recovers(record) => notes.fail(
-            CHECK,
-            format!(
-                "{name} is the leader, but its PostgreSQL is still being promoted and takes no writes: `gardenctl \
-                 explain {name}` says what it waits for"
-            ),
-        ),
+    let failure = match (cluster.leader(), cluster.leader_member()) {
+        (Some(_), Some((name, record))) if recovers(record) => Some(format!(
+            "{name} is the leader, but its PostgreSQL is still being promoted and takes no writes: `gardenctl \
+             explain {name}` says what it waits for"
+        )),
         (Some(_), Some((name, record))) if record.is_running() => {
-            notes.pass(CHECK, of_leader(patient), format!("{name} leads and its PostgreSQL runs"));
+            notes.pass(
+                CHECK,
+                of_leader(patient),
+                format!("{name} leads and its PostgreSQL runs"),
+            );
+            None
         }
         (Some(_), Some((name, record))) => {
             let what = forecast::not_running(record);
-            notes.fail(
-                CHECK,
-                match patient.trouble(name) {
-                    Some(why) => format!("{name} is the leader, but {what}: {why}"),
-                    None => format!("{name} is the leader, but {what}. {}", verdict::successor(&facts)),
-                },
-            );
+            Some(match patient.trouble(name) {
+                Some(why) => format!("{name} is the leader, but {what}: {why}"),
+                None => format!(
+                    "{name} is the leader, but {what}. {}",
+                    verdict::successor(&facts)
+                ),
+            })
         }
-        (Some(name), None) => notes.fail(
-            CHECK,
-            format!("{name} is the leader, but has no record of its own in etcd: see the log of its agent"),
-        ),
-        (None, _) => notes.fail(CHECK, verdict::no_leader_line(&facts)),
-    }
-    for problem in problems::second_primaries(&facts) {
-        notes.fail(CHECK, problem.text);
-    }
-    if let Some(pause) = problems::pause(&facts) {
-        notes.warn(CHECK, pause.text);
+        (Some(name), None) => Some(format!(
+            "{name} is the leader, but has no record of its own in etcd: see the log of its agent"
+        )),
+        (None, _) => Some(verdict::no_leader_line(&facts)),
+    };
+    notes.keep(failure.map(|text| Finding::new(CHECK, Level::Fail, text)));
+    notes.keep(problems::second_primaries(&facts));
+    notes.keep(problems::pause(&facts).map(|pause| aged(pause, patient, facts.now)));
+}
+
+/// After this many milliseconds, a pause is taken for a forgotten one.
+const PAUSE_MS_MAX: i64 = 24 * 3600 * 1000;
+
+/// Makes a failure of a forgotten pause. Its age is unknown if no agent has recorded its beginning.
+fn aged(pause: Finding, patient: &Patient<'_>, now: WallTime) -> Finding {
+    let log = Log::read(&patient.cluster.snapshot);
+    let events = log
+        .events()
+        .into_iter()
+        .filter(|event| [Kind::Pause, Kind::Resume].contains(&event.kind));
+    match events.max_by_key(|event| event.last()) {
+        Some(event)
+            if event.kind == Kind::Pause && event.last().millis_until(now) > PAUSE_MS_MAX =>
+        {
+            Finding {
+                level: Level::Fail,
+                fact: format!("{}, and has been since {}", pause.fact, utc(event.last())),
+                ..pause.from(Origin::Fault)
+            }
+        }
+        _ => pause,
     }
 }
 
 /// Checks that the leader renews its lease.
 pub fn lease(patient: &Patient<'_>, notes: &mut Notes) {
-    const CHECK: &str = "lease";
+    const CHECK: Check = Check::Lease;
     let cluster = patient.cluster;
     let ttl = cluster.config.timing.ttl().as_secs();
     let able = |record: &MemberRecord| record.capabilities.is_some_and(|c| c.record);
     let patroni = cluster.members().any(|(_, record)| !able(record));
     match (&cluster.view.record, patient.record_renewed) {
-        (Some(entry), Some(true)) => notes.pass(CHECK, of_leader(patient),
+        (Some(entry), Some(true)) => notes.pass(
+            CHECK,
+            of_leader(patient),
             format!("{} renews the lease record", entry.record.owner),
         ),
-        (Some(entry), Some(false)) if extends(patient, entry) => notes.pass(CHECK, of_leader(patient),
+        (Some(entry), Some(false)) if extends(patient, entry) => notes.pass(
+            CHECK,
+            of_leader(patient),
             format!("{} extends its lease", entry.record.owner),
         ),
-        (Some(entry), Some(false)) if is_unknown(patient, entry) => notes.add(CHECK, Concern::Unchecked, "not checked, because the leader does not respond"),
-        (Some(entry), Some(false)) => notes.fail(
+        (Some(entry), Some(false)) if is_unknown(patient, entry) => {
+            notes.add(
+                CHECK,
+                Concern::Unchecked,
+                "not checked, because the leader does not respond",
+            );
+        }
+        (Some(entry), Some(false)) => {
+            notes.fail(
             CHECK,
             format!(
                 "{} has not renewed the lease record during this check: see the log of its agent",
                 entry.record.owner
             ),
-        ),
-        _ if patroni || !cluster.config.native.record_lease => notes.pass(CHECK, patient.keys(),
+        );
+        }
+        _ if patroni || !cluster.config.native.record_lease => notes.pass(
+            CHECK,
+            patient.keys(),
             format!("the leader key has a lease of {ttl} s, as with Patroni"),
         ),
         _ if cluster.leader().is_none() || cluster.etcd_away.is_some() => {}
-        _ => notes.warn(
+        _ => {
+            notes.warn(
             CHECK,
             format!(
                 "the leader does not hold the lease record yet, so a failover takes up to {ttl} s. If this lasts, see \
                  the log of its agent"
             ),
-        ),
+        );
+        }
     }
     let record = cluster.view.record.as_ref();
     let held = record.filter(|r| r.record.state == RecordState::Held);
@@ -136,7 +178,7 @@ fn is_unknown(patient: &Patient<'_>, entry: &RecordEntry) -> bool {
 
 /// Checks that PostgreSQL is running on the standbys.
 pub fn servers(patient: &Patient<'_>, notes: &mut Notes) {
-    const CHECK: &str = "standbys";
+    const CHECK: Check = Check::Standbys;
     let cluster = patient.cluster;
     let leader = cluster
         .leader_member()
@@ -150,10 +192,12 @@ pub fn servers(patient: &Patient<'_>, notes: &mut Notes) {
             let failure = || patient.report(name)?.failure.clone();
             let why = patient.trouble(name).or_else(failure);
             let why = why.unwrap_or_else(|| format!("`gardenctl explain {name}` says why"));
-            notes.warn(
-                CHECK,
-                format!("PostgreSQL of {name} {}: {why}", forecast::is(state)),
-            );
+            notes
+                .warn(
+                    CHECK,
+                    format!("PostgreSQL of {name} {}: {why}", forecast::is(state)),
+                )
+                .of(name);
         } else if let (Some(theirs), Some(leaders)) = (record.timeline, leader)
             && theirs != leaders
         {
@@ -163,12 +207,14 @@ pub fn servers(patient: &Patient<'_>, notes: &mut Notes) {
                     "{name} is on timeline {theirs}, the leader on {leaders}. If this lasts, `gardenctl explain {name}` \
                      says why"
                 ),
-            );
+            ).of(name);
         }
     }
-    for problem in problems::missing_members(&cluster.facts()) {
-        notes.warn(CHECK, problem.text);
-    }
+    let facts = cluster.facts();
+    let missing = problems::missing_members(&facts)
+        .into_iter()
+        .zip(facts.missing());
+    notes.keep(missing.map(|(problem, name)| problem.of(&name)));
     notes.else_pass(
         CHECK,
         patient.statuses().evidence,
@@ -179,7 +225,7 @@ pub fn servers(patient: &Patient<'_>, notes: &mut Notes) {
 /// Checks that a standby could take over. The obstacles of individual standbys are reported only if no standby is
 /// eligible.
 pub fn candidates(patient: &Patient<'_>, notes: &mut Notes) {
-    const CHECK: &str = "failover";
+    const CHECK: Check = Check::Failover;
     let cluster = patient.cluster;
     let facts = patient.facts();
     let able = forecast::candidates(&facts);
@@ -192,7 +238,14 @@ pub fn candidates(patient: &Patient<'_>, notes: &mut Notes) {
             .evidence
             .only(|name| able.contains(&name.as_str()));
         return match reservation(&forecast) {
-            Some((concern, but)) => notes.add(CHECK, concern, text + &but),
+            Some((concern, but)) => {
+                let origin = if forecast == Forecast::None(Blocker::Paused) {
+                    Origin::Work
+                } else {
+                    Origin::Fault
+                };
+                notes.add(CHECK, concern, text + &but).from(origin);
+            }
             None => notes.pass(CHECK, of_able.and(of_leader(patient)), text),
         };
     }
@@ -206,7 +259,9 @@ pub fn candidates(patient: &Patient<'_>, notes: &mut Notes) {
     let forbidden = |record: &MemberRecord| Tags(record.tags.clone()).nofailover();
     for (name, record) in cluster.standbys().filter(|(_, record)| !forbidden(record)) {
         let why = forecast::obstacle(&facts, name, record).unwrap_or_default();
-        notes.warn(CHECK, format!("{name} could not take over: {why}"));
+        notes
+            .warn(CHECK, format!("{name} could not take over: {why}"))
+            .of(name);
     }
     if cluster.leader().is_some() {
         let text = match forecast {
@@ -238,9 +293,6 @@ fn reservation(forecast: &Forecast) -> Option<(Concern, String)> {
     })
 }
 
-/// The part of the advice for pending restarts that follows the command.
-const ROLLS: &str = "restarts them one after the other";
-
 /// Adds the failures of the check `next start` (PostgreSQL would not start again). If there are
 /// any, removes the advice to run `gardenctl roll`, which would refuse to run.
 pub fn add_start_failures(findings: &mut Vec<Finding>, failures: Vec<Finding>) {
@@ -248,14 +300,17 @@ pub fn add_start_failures(findings: &mut Vec<Finding>, failures: Vec<Finding>) {
         .iter()
         .any(|finding| finding.level > Level::Unchecked)
     {
-        findings.retain(|finding| !finding.text.contains(ROLLS));
+        let is_advice = |one: &Finding| {
+            one.check == Check::PendingRestart && one.level == Level::Warn && one.member.is_none()
+        };
+        findings.retain(|finding| !is_advice(finding));
     }
     findings.extend(failures);
 }
 
 /// Reports the members with a pending restart, in the order in which they must be restarted.
 pub fn restarts(patient: &Patient<'_>, notes: &mut Notes) {
-    const CHECK: &str = "pending restart";
+    const CHECK: Check = Check::PendingRestart;
     let cluster = patient.cluster;
     let mut waiting: Vec<(&MemberName, &MemberRecord)> = cluster
         .members()
@@ -274,10 +329,13 @@ pub fn restarts(patient: &Patient<'_>, notes: &mut Notes) {
             .flatten()
             .map(|(key, _)| key.as_str())
             .collect();
-        notes.warn(
-            CHECK,
-            format!("{name} needs a restart for {}", keys.join(", ")),
-        );
+        notes
+            .warn(
+                CHECK,
+                format!("{name} needs a restart for {}", keys.join(", ")),
+            )
+            .of(name)
+            .from(Origin::Work);
     }
     if !waiting.is_empty() {
         let scope = &cluster.scope;
@@ -286,7 +344,8 @@ pub fn restarts(patient: &Patient<'_>, notes: &mut Notes) {
             First::Standbys => ", the standbys first, because a parameter is raised",
             First::Anybody => "",
         };
-        notes.warn(CHECK, format!("`gardenctl roll {scope}` {ROLLS}{order}"));
+        let text = format!("`gardenctl roll {scope}` restarts them one after the other{order}");
+        notes.warn(CHECK, text).from(Origin::Work);
     }
     notes.else_pass(
         CHECK,
@@ -297,7 +356,7 @@ pub fn restarts(patient: &Patient<'_>, notes: &mut Notes) {
 
 /// Reports scheduled restarts, and scheduled or running switchovers.
 pub fn schedules(patient: &Patient<'_>, notes: &mut Notes) {
-    const CHECK: &str = "schedule";
+    const CHECK: Check = Check::Schedule;
     for (name, record) in patient.cluster.members() {
         let scheduled = record.scheduled_restart.as_ref();
         let at = scheduled.and_then(|s| s.get("schedule")?.as_str());
@@ -316,10 +375,12 @@ pub fn schedules(patient: &Patient<'_>, notes: &mut Notes) {
                 patient.keys(),
                 format!("a switchover begins at {}", at.text),
             ),
-            None => notes.warn(
+            None => {
+                notes.warn(
                 CHECK,
                 "a switchover or failover is in progress: `gardenctl list` shows when it is over",
-            ),
+            ).from(Origin::Work);
+            }
         }
     }
     notes.else_pass(
@@ -332,7 +393,6 @@ pub fn schedules(patient: &Patient<'_>, notes: &mut Notes) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use garden_report::overview::Blocker;
     use proto::wal::Timeline;
 
     #[test]
@@ -351,19 +411,15 @@ mod tests {
 
     #[test]
     fn roll_is_not_advised_if_a_server_would_not_start_again() {
-        let finding = |text: String| Finding {
-            check: "pending restart",
-            level: Level::Warn,
-            text,
-        };
-        let pending = finding("a needs a restart for port".into());
+        let finding = |text| Finding::new(Check::PendingRestart, Level::Warn, text);
+        let pending = finding("a needs a restart for port").of(&"a".into());
         let mut findings = vec![
             pending.clone(),
-            finding(format!("`gardenctl roll demo` {ROLLS}")),
+            finding("`gardenctl roll demo` restarts them"),
         ];
         add_start_failures(&mut findings, Vec::new());
         assert_eq!(findings.len(), 2);
-        let failure = finding("a would not start again".into());
+        let failure = Finding::new(Check::NextStart, Level::Fail, "a would not start again");
         add_start_failures(&mut findings, vec![failure.clone()]);
         assert_eq!(findings, [pending, failure]);
     }

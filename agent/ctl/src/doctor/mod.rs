@@ -6,9 +6,11 @@
 //! ```
 
 mod agents;
+mod asking;
 mod backups;
-mod certificates;
+pub mod certificates;
 mod checks;
+mod client_path;
 mod commits;
 mod copies;
 mod damage;
@@ -20,6 +22,7 @@ mod machines;
 mod members;
 mod moving;
 mod notes;
+mod notifications;
 mod poolers;
 mod preflight;
 mod records;
@@ -29,80 +32,33 @@ mod replication;
 mod sites;
 mod store;
 mod successors;
+mod table;
 pub mod unattended;
 mod versions;
 
-pub use exposure::ACCESS_TO_ETCD;
-
 use crate::access::cluster::Cluster;
 use crate::access::records::Records;
-use crate::access::requests::no_report;
-use crate::access::session::{QUESTION_LIMIT, Session};
+use crate::access::session::Session;
 use crate::args::{Doctor, Format, Group};
 use crate::error::{CtlError, CtlResult};
-use crate::output::table::{Column, Empty, Sheet};
-use crate::output::terminal::{Screen, Tone};
+use crate::output::table::Empty;
 use crate::{say, sayn};
 use certificates::Certificate;
+use garden_client::etcd::EtcdError;
+use garden_report::diagnosis::{Diagnosis, Finding, Level, Sight};
 use garden_report::findings::Replies;
-use garden_report::overview::Facts;
-use garden_report::overview::NoReport;
+use garden_report::notify::Voice;
 use garden_report::overview::receipt::{self, Receipt};
+use garden_report::overview::{self, Facts, NoReport};
 use garden_report::rest::MemberReport;
+use garden_report::rest::host::Host;
 use garden_report::rest::preflight::Problem;
-use hyper::Method;
 use notes::Concern;
-use proto::core::reason::with_advice;
-use proto::dcs::{MemberRecord, RecordState};
+use proto::core::reason::{Cause, with_advice};
 use proto::ids::MemberName;
-use serde_json::{Value, json};
-use std::collections::{BTreeMap, BTreeSet};
-use std::io::IsTerminal;
-use std::time::Duration;
+use serde_json::Value;
+use std::collections::BTreeMap;
 use store::Store;
-
-/// How long to wait for the leader to renew its lease record in etcd; longer than the renewal interval.
-const RENEWAL_LIMIT: Duration = Duration::from_secs(3);
-
-/// Timeout of the request that makes an agent test its PostgreSQL logins, which takes up to 5 s.
-const LOGINS_LIMIT: Duration = Duration::from_secs(7);
-
-/// How serious a finding is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Level {
-    /// The check has passed.
-    Ok,
-    /// The check does not exist for some members, such as those of Patroni, and has passed for the others.
-    Inapplicable,
-    /// The check was refused or not answered, at least for one member. It may hide a failure.
-    Unchecked,
-    /// A problem that is not urgent.
-    Warn,
-    /// A problem that needs immediate attention.
-    Fail,
-}
-
-impl Level {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Ok => "OK",
-            Self::Inapplicable | Self::Unchecked => "SKIP",
-            Self::Warn => "WARN",
-            Self::Fail => "FAIL",
-        }
-    }
-}
-
-/// One line of the table.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Finding {
-    /// The name of the check.
-    pub check: &'static str,
-    /// The severity of the finding.
-    pub level: Level,
-    /// The finding and the recommended action.
-    pub text: String,
-}
 
 /// The result of the requests to the agent of a member.
 #[derive(Clone, Debug, PartialEq)]
@@ -120,6 +76,18 @@ impl Agent {
             ..NoReport::default()
         })
     }
+}
+
+/// A response that only newer agents have.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub enum Part<T> {
+    /// The agent has sent it.
+    Sent(T),
+    /// The agent lacks the route.
+    Older,
+    /// The request has failed, or was refused.
+    #[default]
+    Missing,
 }
 
 /// The responses of one agent.
@@ -141,6 +109,10 @@ pub struct Documents {
     pub problems: Option<Vec<Problem>>,
     /// Whether `problems` would include a shortage of transaction IDs.
     pub checks_wraparound: bool,
+    /// `GET /garden/host`.
+    pub host: Part<Host>,
+    /// `GET /garden/notify`.
+    pub voice: Part<Voice>,
     /// Seconds by which the member's clock is ahead of the local clock; negative if it is behind.
     pub clock_ahead: Option<i64>,
 }
@@ -195,132 +167,126 @@ impl Patient<'_> {
 
     /// The problem that a member reports, with advice.
     fn trouble(&self, name: &MemberName) -> Option<String> {
-        let (reason, advice) = garden_report::overview::problems::decision(
-            &self.cluster.scope,
-            name,
-            self.report(name)?,
-        )?;
+        let report = self.report(name)?;
+        let (reason, advice) = overview::problems::decision(&self.cluster.scope, name, report)?;
+        // No other advice can help before that.
+        if self.facts().has_full_disk(name) && !report.has_cause(Cause::DiskFull) {
+            return Some(String::from("its disk is full"));
+        }
         advice.map(|advice| with_advice(reason, Some(&advice)))
+    }
+
+    /// How much the checks can see.
+    fn sight(&self) -> Sight {
+        let refuses_tls = |agent: &Agent| matches!(agent, Agent::Silent(why) if why.tls);
+        // One member with an expired certificate leaves enough to check.
+        let is_cut_off = self.cluster.etcd_away.is_some()
+            || (!self.agents.is_empty() && self.agents.values().all(refuses_tls));
+        match self.cluster.etcd_away {
+            _ if is_cut_off && certificates::any_expired(&self.certificates) => Sight::LockedOut,
+            _ if crate::procedure::outage(self.cluster).is_some() => Sight::Parked,
+            Some(_) => Sight::WithoutEtcd,
+            None => Sight::Whole,
+        }
+    }
+
+    fn diagnosis(&self) -> Diagnosis {
+        let (findings, facts) = (checks::all(self), self.facts());
+        let silent = self
+            .agents
+            .iter()
+            .filter(|(_, agent)| matches!(agent, Agent::Silent(_)));
+        Diagnosis {
+            sight: self.sight(),
+            members: self.agents.keys().cloned().collect(),
+            silent: silent
+                .map(|(name, _)| name.clone())
+                .chain(facts.missing())
+                .collect(),
+            serves: client_path::serves(self, &findings),
+            is_changing: overview::is_changing(&facts),
+            findings,
+        }
     }
 }
 
-fn has(findings: &[Finding], level: Level) -> bool {
-    findings.iter().any(|one| one.level == level)
-}
-
-/// All findings, for the command and for the metrics.
+/// One run of the checks. There is no cluster if neither etcd nor a member can be asked.
 async fn diagnose(
     session: &Session,
     named: Option<&str>,
     group: Group,
-) -> CtlResult<(Cluster, Vec<Finding>)> {
+) -> CtlResult<(Option<Cluster>, Diagnosis)> {
     let look = || session.look_or(named, group);
-    let mut cluster = look().await?;
-    let mut findings = examine(session, &mut cluster).await?;
-    // Repeat the checks if the leader changed while they ran. An unresponsive member delays them
-    // long enough for a failover to complete. One slow response must not fail a healthy cluster either.
-    let is_unclear = has(&findings, Level::Unchecked) && !has(&findings, Level::Fail);
+    let mut cluster = match look().await {
+        Err(CtlError::Expired { .. }) => {
+            return Ok((None, certificates::locked_out(session.config()).await));
+        }
+        Err(CtlError::Etcd(err @ EtcdError::Unreachable { .. })) if session.is_unattended() => {
+            return Ok((None, store::alone(&err.to_string())));
+        }
+        other => other?,
+    };
+    let mut diagnosis = examine(session, &mut cluster).await?;
+    // Repeat the checks if the leader changed while they ran. An unresponsive member delays them long enough for a
+    // failover to complete. One slow response must not fail a healthy cluster either; an agent repeats them anyway.
+    let is_unclear =
+        diagnosis.has(Level::Unchecked) && !diagnosis.has(Level::Fail) && !session.is_unattended();
     if is_unclear || has_another_leader(&cluster).await {
         cluster = look().await?;
-        findings = examine(session, &mut cluster).await?;
+        diagnosis = examine(session, &mut cluster).await?;
     }
-    Ok((cluster, findings))
+    Ok((Some(cluster), diagnosis))
 }
 
 /// `doctor`.
 pub async fn doctor(session: &Session, args: Doctor) -> CtlResult<()> {
-    let (cluster, findings) = diagnose(session, args.cluster_name.as_deref(), args.group).await?;
-    let failed = has(&findings, Level::Fail) || has(&findings, Level::Unchecked);
-    match args.format {
-        Format::Pretty => print(&cluster, findings, args.all),
-        format => sayn!("{}", documents(&findings).render(format, Empty::Null)),
+    let named = args.cluster_name.as_deref();
+    let (cluster, diagnosis) = diagnose(session, named, args.group).await?;
+    if let Some(cluster) = cluster
+        .as_ref()
+        .filter(|_| diagnosis.fails() || diagnosis.has(Level::Warn))
+    {
+        asking::outdate(session, cluster, &diagnosis.silent).await;
     }
-    if args.commits {
+    match args.format {
+        Format::Pretty => {
+            let names = cluster.as_ref().map(Cluster::names).unwrap_or_default();
+            table::print(session.scope_or(named)?, &names, &diagnosis, args.all);
+        }
+        format => sayn!(
+            "{}",
+            table::documents(&diagnosis.findings).render(format, Empty::Null)
+        ),
+    }
+    if let Some(cluster) = cluster.filter(|_| args.commits) {
         say!("{}", commits::advice(session, &cluster).await);
     }
-    match failed {
+    match diagnosis.fails() || (args.strict && diagnosis.has(Level::Warn)) {
         true => Err(CtlError::Failed),
         false => Ok(()),
     }
 }
 
-fn documents(findings: &[Finding]) -> Sheet {
-    let row = |one: &Finding| {
-        vec![
-            json!(one.check),
-            json!(one.level.name()),
-            json!(![Level::Inapplicable, Level::Unchecked].contains(&one.level)),
-            json!(one.text),
-        ]
-    };
-    Sheet {
-        columns: ["check", "result", "checked", "finding"]
-            .map(Column::left)
-            .into(),
-        rows: findings.iter().map(row).collect(),
-        tone: None,
-    }
-}
-
-fn print(cluster: &Cluster, mut findings: Vec<Finding>, all: bool) {
-    let unchecked = findings.iter().filter(|one| one.level == Level::Unchecked);
-    let unchecked: BTreeSet<&str> = unchecked.map(|finding| finding.check).collect();
-    if findings
-        .iter()
-        .all(|finding| finding.level < Level::Unchecked)
-        && !all
-    {
-        let (scope, names) = (&cluster.scope, cluster.names());
-        let checked = findings
-            .iter()
-            .filter(|finding| finding.level == Level::Ok)
-            .count();
-        let but = match findings.len() - checked {
-            0 => String::new(),
-            count => format!(" Checks that could not be made: {count}."),
-        };
-        crate::prose!(
-            "No problems found in cluster {scope} ({names}); --all shows what was checked ({checked}).{but}"
-        );
-    }
-    // Scripts search the output for passed checks, too.
-    if !all && std::io::stdout().is_terminal() {
-        findings.retain(|finding| finding.level > Level::Ok);
-    }
-    // The most severe findings come first.
-    findings.sort_by_key(|finding| std::cmp::Reverse(finding.level));
-    if !findings.is_empty() {
-        let caption = format!("Cluster: {}", cluster.scope);
-        sayn!(
-            "{}",
-            table(&findings).draw(Some(&caption), Screen::of_output())
-        );
-    }
-    // `migrate-node` reads this line.
-    if !unchecked.is_empty() {
-        let names = Vec::from_iter(unchecked).join(", ");
-        crate::prose!("Checks that were refused or not answered, and may hide a problem: {names}.");
-    }
-}
-
 /// Collects the facts, and runs the checks.
-async fn examine(session: &Session, cluster: &mut Cluster) -> CtlResult<Vec<Finding>> {
+async fn examine(session: &Session, cluster: &mut Cluster) -> CtlResult<Diagnosis> {
     cluster.add_etcd_majority().await;
     // The profiles come first, because they and the logins together could use up a full server's reserved connections.
     session.add_complete_profiles(cluster).await;
-    let (findings, copies, failures) = tokio::join!(
+    let (diagnosis, copies, failures) = tokio::join!(
         examine_running(session, cluster),
         copies::findings(session, cluster),
         versions::next_start(session, cluster)
     );
-    let mut findings = findings?;
-    findings.extend(copies);
-    members::add_start_failures(&mut findings, failures);
-    Ok(findings)
+    let mut diagnosis = diagnosis?;
+    if diagnosis.sight != Sight::LockedOut {
+        diagnosis.findings.extend(copies);
+        members::add_start_failures(&mut diagnosis.findings, failures);
+    }
+    Ok(diagnosis)
 }
 
 /// The checks of the cluster as it runs now.
-async fn examine_running(session: &Session, cluster: &Cluster) -> CtlResult<Vec<Finding>> {
+async fn examine_running(session: &Session, cluster: &Cluster) -> CtlResult<Diagnosis> {
     let config = session.config();
     let etcd = async {
         let store = Store::ask(cluster).await;
@@ -331,10 +297,10 @@ async fn examine_running(session: &Session, cluster: &Cluster) -> CtlResult<Vec<
         (store, open)
     };
     let ((agents, served), of_etcd, (store, open_etcd), record_renewed, backups) = tokio::join!(
-        ask_agents(session, cluster),
+        asking::ask_agents(session, cluster),
         certificates::of_etcd(config),
         etcd,
-        watch_record(cluster),
+        asking::watch_record(cluster),
         session.backups(cluster)
     );
     let mut certificates = certificates::of_files(config);
@@ -347,13 +313,18 @@ async fn examine_running(session: &Session, cluster: &Cluster) -> CtlResult<Vec<
         open_etcd,
         agents,
         record_renewed: record_renewed?,
-        notes: session.notes().to_vec(),
+        // The members report their own warnings, so that a finding does not depend on which of them runs the checks.
+        notes: if session.is_unattended() {
+            Vec::new()
+        } else {
+            session.notes().to_vec()
+        },
         receipts: Vec::new(),
         certificates,
         backups,
     };
     patient.receipts = receipts(session, &patient).await;
-    Ok(checks::all(&patient))
+    Ok(patient.diagnosis())
 }
 
 /// Reads the journals only if a member has discarded WAL.
@@ -385,152 +356,4 @@ async fn has_another_leader(cluster: &Cluster) -> bool {
     }
     let now = cluster.read_again().await;
     now.is_ok_and(|now| now.leader().is_some() && now.leader() != cluster.leader())
-}
-
-fn table(findings: &[Finding]) -> Sheet {
-    let row = |finding: &Finding| {
-        let (level, check) = (finding.level.name(), finding.check);
-        vec![json!(level), json!(check), json!(finding.text)]
-    };
-    Sheet {
-        columns: vec![
-            Column::left("Result"),
-            Column::left("Check"),
-            Column::text("Finding"),
-        ],
-        rows: findings.iter().map(row).collect(),
-        tone: Some(|_, text| match text {
-            "OK" => Some(Tone::Good),
-            "WARN" => Some(Tone::Notice),
-            "FAIL" => Some(Tone::Bad),
-            _ => None,
-        }),
-    }
-}
-
-/// Requests the documents of all members, and collects their server certificates.
-async fn ask_agents(
-    session: &Session,
-    cluster: &Cluster,
-) -> (BTreeMap<MemberName, Agent>, Vec<Certificate>) {
-    let urls = cluster.contacts();
-    let asked = jiff::Timestamp::now();
-    let statuses = async {
-        let answers = session
-            .ask_all(&cluster.scope, &urls, None, QUESTION_LIMIT)
-            .await;
-        (answers, jiff::Timestamp::now())
-    };
-    let ((statuses, answered), mut reports) = tokio::join!(
-        statuses,
-        session.reports(&cluster.scope, &urls, QUESTION_LIMIT)
-    );
-    // Patroni responds with its status document.
-    reports.retain(|_, report| report.rule.is_some());
-    let (mut agents, mut served) = (BTreeMap::new(), Vec::new());
-    for (name, record) in cluster.members() {
-        let agent = match statuses.get(name) {
-            None => Agent::silent("its record in etcd has no address of its agent"),
-            Some(Err(err)) => Agent::Silent(no_report(err)),
-            Some(Ok(answer)) => {
-                served.extend(answer.certificate_until.map(|until| Certificate {
-                    of: format!("the REST API of {name}"),
-                    until,
-                }));
-                let date = answer
-                    .headers
-                    .get("date")
-                    .and_then(|date| date.to_str().ok());
-                match answer.json() {
-                    Ok(status) => Agent::Answers(Box::new(Documents {
-                        status,
-                        report: reports.remove(name),
-                        clock_ahead: date.and_then(|date| ahead(date, asked, answered)),
-                        ..trial(session, record).await.unwrap_or_default()
-                    })),
-                    Err(_) => Agent::silent(&format!(
-                        "status {} and no status document",
-                        answer.status.as_u16()
-                    )),
-                }
-            }
-        };
-        agents.insert(name.clone(), agent);
-    }
-    (agents, served)
-}
-
-/// Makes a member test its logins. Each test takes a WAL sender on every server, so the members must take turns.
-async fn trial(session: &Session, record: &MemberRecord) -> Option<Documents> {
-    let request = session.request(
-        record,
-        Method::GET,
-        Some("garden/logins"),
-        None,
-        LOGINS_LIMIT,
-    );
-    let response = request
-        .await
-        .ok()
-        .filter(|response| response.status.is_success())?;
-    let document = response.json().ok()?;
-    let field = |key: &str| document.get(key).cloned().unwrap_or_default();
-    Some(Documents {
-        logins: field("refused"),
-        poolers: field("poolers"),
-        without_prepared_statements: serde_json::from_value(field("without_prepared_statements"))
-            .unwrap_or_default(),
-        problems: serde_json::from_value(field("problems")).ok(),
-        checks_wraparound: field("checks_wraparound") == true,
-        unreachable: serde_json::from_value(field("unreachable")).ok(),
-        ..Documents::default()
-    })
-}
-
-/// The minimum number of seconds by which an HTTP date is ahead of the local clock. The response was written between
-/// `asked` and `answered`, which are far apart if another member timed out.
-fn ahead(date: &str, asked: jiff::Timestamp, answered: jiff::Timestamp) -> Option<i64> {
-    let theirs = jiff::fmt::rfc2822::parse(date)
-        .ok()?
-        .timestamp()
-        .as_second();
-    Some(theirs - theirs.max(asked.as_second()).min(answered.as_second()))
-}
-
-/// Polls the etcd key `/record` until the leader renews its lease there. Does not poll if the key
-/// is in quiet mode, in which even a healthy leader does not rewrite it.
-async fn watch_record(cluster: &Cluster) -> CtlResult<Option<bool>> {
-    let record = cluster.view.record.as_ref();
-    let Some(before) = record.filter(|r| r.record.state == RecordState::Held) else {
-        return Ok(None);
-    };
-    if before.record.challenge_ms.is_some() {
-        return Ok(Some(false));
-    }
-    let until = tokio::time::Instant::now() + RENEWAL_LIMIT;
-    while tokio::time::Instant::now() < until {
-        tokio::time::sleep(RENEWAL_LIMIT / 10).await;
-        let now = cluster.read_again().await?;
-        let record = now.view.record.as_ref();
-        if record.is_none_or(|record| record.modified != before.modified) {
-            return Ok(Some(true));
-        }
-    }
-    Ok(Some(false))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::ahead;
-
-    #[test]
-    fn a_slow_response_is_not_taken_for_a_wrong_clock() {
-        let at = |second| jiff::Timestamp::from_second(second).expect("a time");
-        let date = "Thu, 01 Jan 1970 00:01:40 GMT";
-        assert_eq!(ahead(date, at(100), at(107)), Some(0));
-        assert_eq!(ahead(date, at(93), at(100)), Some(0));
-        assert_eq!(ahead(date, at(110), at(117)), Some(-10));
-        assert_eq!(ahead(date, at(80), at(87)), Some(13));
-        assert_eq!(ahead("soon", at(80), at(87)), None);
-    }
 }

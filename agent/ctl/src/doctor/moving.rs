@@ -3,6 +3,7 @@
 
 use super::Patient;
 use super::notes::Notes;
+use garden_report::diagnosis::Check;
 use proto::config::ClusterConfig;
 use proto::dcs::MemberRecord;
 use serde_json::{Map, Value};
@@ -15,7 +16,7 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
         return;
     }
     for text in differences(&cluster.config, cluster.view.config.document()) {
-        notes.warn("moving from Patroni", text);
+        notes.warn(Check::Moving, text);
     }
 }
 

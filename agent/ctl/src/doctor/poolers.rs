@@ -2,9 +2,10 @@
 
 use super::Patient;
 use super::notes::Notes;
+use garden_report::diagnosis::Check;
 use std::collections::{BTreeMap, BTreeSet};
 
-const CHECK: &str = "poolers";
+const CHECK: Check = Check::Poolers;
 
 /// Reports poolers that are still paused, and problems with those in `garden.poolers`.
 pub fn check(patient: &Patient<'_>, notes: &mut Notes) {

@@ -2,14 +2,15 @@
 
 use super::Patient;
 use super::notes::{Concern, Notes};
+use garden_report::diagnosis::Check;
 use garden_report::rest::preflight::Topic;
 use std::collections::BTreeMap;
 
-const WRAPAROUND: &str = "wraparound";
+const WRAPAROUND: Check = Check::Wraparound;
 
 /// One finding for each problem, with all members that have it.
 pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
-    const CHECK: &str = "prerequisites";
+    const CHECK: Check = Check::Prerequisites;
     let mut found: BTreeMap<&str, (Topic, Vec<&str>)> = BTreeMap::new();
     let trials = patient.trials();
     for (name, documents) in trials.members {
@@ -25,9 +26,10 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
     }
     for (text, (topic, members)) in found {
         let (check, level) = match topic {
-            Topic::Password => ("passwords", patient.exposure()),
-            Topic::RestAccess => ("access to the REST API", patient.exposure()),
-            Topic::Trust => ("access to PostgreSQL", patient.exposure()),
+            Topic::Password => (Check::Passwords, patient.exposure()),
+            Topic::RestAccess => (Check::RestAccess, patient.exposure()),
+            Topic::Trust => (Check::PostgresAccess, patient.exposure()),
+            Topic::RemoteTrust => (Check::PostgresAccess, Concern::Warn),
             Topic::OldRows => (WRAPAROUND, Concern::Warn),
             Topic::Wraparound => (WRAPAROUND, Concern::Fail),
             Topic::Refused => (CHECK, Concern::Fail),
@@ -42,12 +44,15 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
             {
                 continue;
             }
-            Topic::Setting => ("settings", Concern::Warn),
+            Topic::Setting => (Check::Settings, Concern::Warn),
             Topic::Journal | Topic::Socket | Topic::Other => (CHECK, Concern::Warn),
             Topic::Directory | Topic::Program | Topic::Library => (CHECK, Concern::Fail),
             Topic::RewindUser | Topic::Rewind => (CHECK, Concern::Fail),
         };
-        notes.add(check, level, format!("{}: {text}", members.join(", ")));
+        let added = notes.add(check, level, format!("{}: {text}", members.join(", ")));
+        if let [name] = members.as_slice() {
+            added.of(&(*name).into());
+        }
     }
     notes.else_pass(
         WRAPAROUND,

@@ -5,13 +5,14 @@ use super::evidence::Evidence;
 use super::notes::{Concern, Notes};
 use crate::keys::edit::slips;
 use garden_report::cluster_table::identity;
+use garden_report::diagnosis::{Check, Origin};
 use proto::core::judge::failsafe;
 use proto::dcs::{ConfigRecord, Initialize};
 use std::collections::BTreeMap;
 
 /// Reports the warnings about the configuration file.
 pub fn configuration(patient: &Patient<'_>, notes: &mut Notes) {
-    const CHECK: &str = "local configuration";
+    const CHECK: Check = Check::LocalConfiguration;
     for note in &patient.notes {
         notes.warn(CHECK, note.clone());
     }
@@ -20,7 +21,7 @@ pub fn configuration(patient: &Patient<'_>, notes: &mut Notes) {
 
 /// Reports etcd keys whose values cannot be parsed.
 pub fn records(patient: &Patient<'_>, notes: &mut Notes) {
-    const CHECK: &str = "records in etcd";
+    const CHECK: Check = Check::Records;
     let view = &patient.cluster.view;
     for garbled in &view.garbled {
         // The cluster cannot operate without these two keys. Other unreadable keys are treated as absent.
@@ -42,12 +43,12 @@ pub fn records(patient: &Patient<'_>, notes: &mut Notes) {
 
 /// Reports missing members whose consent the leader would need to stay primary during an etcd outage (failsafe mode).
 pub fn member_list(patient: &Patient<'_>, notes: &mut Notes) {
-    const CHECK: &str = "list of members";
+    const CHECK: Check = Check::MemberList;
     let parked = patient.cluster.parked();
     for name in failsafe::missing(&patient.cluster.view, &patient.cluster.config) {
         if parked.contains(&name) {
             let text = format!("{name} is parked, so an outage of etcd would stop the primary");
-            notes.warn(CHECK, text);
+            notes.warn(CHECK, text).of(&name).from(Origin::Work);
             continue;
         }
         notes.warn(
@@ -56,7 +57,7 @@ pub fn member_list(patient: &Patient<'_>, notes: &mut Notes) {
                 "{name} is missing, so an outage of etcd would stop the primary. Start its agent, or run `gardenctl \
                  forget {name}` if its PostgreSQL is stopped and will not return"
             ),
-        );
+        ).of(&name);
     }
     notes.else_pass(
         CHECK,
@@ -67,34 +68,31 @@ pub fn member_list(patient: &Patient<'_>, notes: &mut Notes) {
 
 /// Checks the system identifier in `/initialize`.
 pub fn identifier(patient: &Patient<'_>, notes: &mut Notes) {
-    const CHECK: &str = "system identifier";
-    match &patient.cluster.view.initialize {
-        Some(Initialize::System(id)) => notes.pass(CHECK, patient.keys(), id.to_string()),
-        Some(Initialize::Bootstrapping(_)) => notes.warn(
-            CHECK,
-            "the cluster is being created. If this lasts, see the log of the bootstrapping member",
+    const CHECK: Check = Check::Identifier;
+    let (concern, text) = match &patient.cluster.view.initialize {
+        Some(Initialize::System(id)) => return notes.pass(CHECK, patient.keys(), id.to_string()),
+        None if patient.cluster.etcd_away.is_some() => (Concern::Unchecked, "not checked, because etcd does not answer".into()),
+        Some(Initialize::Bootstrapping(_)) => (
+            Concern::Warn,
+            "the cluster is being created. If this lasts, see the log of the bootstrapping member".into(),
         ),
         Some(Initialize::Invalid(_)) => {
             let text = identity(&patient.cluster.snapshot);
-            notes.fail(
-                CHECK,
-                format!(
-                    "/initialize in etcd has {text:?} instead of a number: write the system identifier that pg_controldata shows"
-                ),
-            );
+            (Concern::Fail, format!("/initialize in etcd has {text:?} instead of a number: write the system identifier that pg_controldata shows"))
         }
-        None => notes.fail(
-            CHECK,
-            "the cluster has not been created, or etcd has forgotten it: `gardenctl explain` says what to do",
+        None => (
+            Concern::Fail,
+            "the cluster has not been created, or etcd has forgotten it: `gardenctl explain` says what to do".into(),
         ),
-    }
+    };
+    notes.add(CHECK, concern, text);
 }
 
 /// Reports invalid or ineffective settings in the dynamic configuration.
 pub fn dynamic(patient: &Patient<'_>, notes: &mut Notes) {
-    const CHECK: &str = "dynamic configuration";
+    const CHECK: Check = Check::Dynamic;
     let cluster = patient.cluster;
-    if cluster.view.config == ConfigRecord::Absent {
+    if cluster.view.config == ConfigRecord::Absent && cluster.etcd_away.is_none() {
         notes.warn(
             CHECK,
             "/config is missing in etcd, so the defaults are in force. The leader writes the key when it has started",
@@ -158,11 +156,16 @@ fn left_out<'p>(patient: &'p Patient<'_>) -> BTreeMap<&'p str, Vec<&'p str>> {
 /// Reports an unfinished site switchover, and an upgrade or a restore until its `--finish`.
 pub fn procedure(patient: &Patient<'_>, notes: &mut Notes) {
     if let Some(text) = crate::access::site_notes::unfinished(patient.cluster) {
-        notes.warn("site switchover", text);
+        notes.warn(Check::SiteSwitchover, text).from(Origin::Work);
     }
-    match crate::procedure::unfinished(patient.cluster) {
-        Some((text, true)) => notes.fail("upgrade or restore", text),
-        Some((text, false)) => notes.warn("upgrade or restore", text),
-        None => {}
+    if let Some((text, is_parked)) = crate::procedure::unfinished(patient.cluster) {
+        let concern = if is_parked {
+            Concern::Fail
+        } else {
+            Concern::Warn
+        };
+        notes
+            .add(Check::Procedure, concern, text)
+            .from(Origin::Work);
     }
 }

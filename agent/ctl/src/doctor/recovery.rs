@@ -2,6 +2,7 @@
 
 use super::Patient;
 use super::notes::Notes;
+use garden_report::diagnosis::Check;
 
 /// Many files spell out Patroni's default of `primary_start_timeout`, which then counts as the owner's choice.
 pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
@@ -20,6 +21,6 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
              recovery. Remove it with `gardenctl edit-config`, and a standby takes over at once without losing a commit",
             config.primary_start_timeout.as_secs()
         );
-        notes.warn("crash recovery", text);
+        notes.warn(Check::CrashRecovery, text);
     }
 }

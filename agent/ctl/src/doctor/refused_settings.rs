@@ -4,10 +4,11 @@ use super::Patient;
 use super::notes::Notes;
 use garden_config::accepted::{accepted, oversized};
 use garden_config::limits;
+use garden_report::diagnosis::Check;
 use serde_json::Map;
 use std::collections::BTreeMap;
 
-const CHECK: &str = "dynamic configuration";
+const CHECK: Check = Check::Dynamic;
 
 /// Adds a finding for each such setting. Returns the problems of the stored document that it has reported.
 pub fn check(patient: &Patient<'_>, notes: &mut Notes) -> Vec<String> {

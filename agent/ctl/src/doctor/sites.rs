@@ -3,13 +3,14 @@
 use super::Patient;
 use super::notes::Notes;
 use crate::access::cluster::Cluster;
+use garden_report::diagnosis::Check;
 use garden_report::rest::cluster::host_and_port;
 use proto::config::{CrossSite, parse_bool};
 use proto::core::judge::defaults::joined;
 use proto::core::judge::sites::Sites;
 use std::collections::BTreeMap;
 
-const CHECK: &str = "sites";
+const CHECK: Check = Check::Sites;
 
 /// The hosts of the members, by site.
 fn hosts(cluster: &Cluster) -> BTreeMap<&str, Vec<String>> {
@@ -90,7 +91,7 @@ fn members(cluster: &Cluster, has_several: bool, notes: &mut Notes) {
             match cluster.leader() == Some(name) {
                 true => notes.fail(CHECK, text),
                 false => notes.warn(CHECK, text),
-            }
+            };
         }
     }
 }

@@ -5,6 +5,7 @@ use super::evidence::Evidence;
 use super::notes::{Concern, Notes};
 use crate::access::cluster::Cluster;
 use garden_client::etcd::{EtcdMember, EtcdStatus, NoStatus, REVISIONS_MAX};
+use garden_report::diagnosis::{Check, Diagnosis, Finding, Level};
 use garden_report::rest::MemberReport;
 use proto::core::seen::EtcdAddresses;
 use proto::ids::Revision;
@@ -59,32 +60,46 @@ impl Store {
     }
 }
 
+fn away(why: &str) -> Finding {
+    let text = format!(
+        "it does not answer ({why}). There is no failover until it is back: start it, or correct section etcd3. \
+         Until then, restart neither a node nor the leader's agent"
+    );
+    Finding::new(Check::Etcd, Level::Fail, text)
+}
+
+/// The diagnosis of an agent that can ask neither etcd nor a member.
+pub fn alone(why: &str) -> Diagnosis {
+    Diagnosis {
+        findings: vec![away(why)],
+        ..Diagnosis::default()
+    }
+}
+
 /// Checks that etcd responds, and is not about to lose its quorum or run out of space.
 pub fn etcd(patient: &Patient<'_>, notes: &mut Notes) {
-    const CHECK: &str = "etcd";
+    const CHECK: Check = Check::Etcd;
     if let Some(why) = &patient.cluster.etcd_away {
-        return notes.fail(
-            CHECK,
-            format!(
-                "it does not answer ({why}). There is no failover until it is back: start it, or correct section etcd3. \
-                 Until then, restart neither a node nor the leader's agent"
-            ),
-        );
+        return notes.keep([away(why)]);
     }
     match &patient.store.addresses {
         EtcdAddresses::One => {}
-        EtcdAddresses::Uncompared => notes.add(
-            CHECK,
-            Concern::Unchecked,
-            "its addresses were not compared, because none has returned a key of this cluster",
-        ),
-        EtcdAddresses::Split { addresses } => notes.fail(
+        EtcdAddresses::Uncompared => {
+            notes.add(
+                CHECK,
+                Concern::Unchecked,
+                "its addresses were not compared, because none has returned a key of this cluster",
+            );
+        }
+        EtcdAddresses::Split { addresses } => {
+            notes.fail(
             CHECK,
             format!(
                 "the addresses in section etcd3 are not one etcd cluster: {addresses}. Each could have its own leader. \
                  Stop all primaries but one; then join the etcd servers into one cluster, or correct etcd3.hosts"
             ),
-        ),
+        );
+        }
     }
     let reports = patient.reports();
     for (name, report) in reports.members {
@@ -94,7 +109,7 @@ pub fn etcd(patient: &Patient<'_>, notes: &mut Notes) {
             .report(name)
             .is_some_and(MemberReport::lacks_etcd);
         if earlier && report.lacks_etcd() {
-            notes.fail(CHECK, format!("the agent of {name} cannot use etcd, so it takes part in no failover: see its log, and its section etcd3"));
+            notes.fail(CHECK, format!("the agent of {name} cannot use etcd, so it takes part in no failover: see its log, and its section etcd3")).of(name);
         }
     }
     let Store {
@@ -125,7 +140,7 @@ fn report(
     evidence: Evidence,
     notes: &mut Notes,
 ) {
-    const CHECK: &str = "etcd";
+    const CHECK: Check = Check::Etcd;
     let voters = || servers.iter().filter(|server| !server.is_learner);
     let answering = voters()
         .filter(|server| !matches!(server.status, Err(NoStatus::Silent(_))))
@@ -172,7 +187,7 @@ fn history(servers: &[EtcdMember], keeps_history: bool, notes: &mut Notes) {
     };
     if keeps_history {
         notes.warn(
-            "etcd",
+            Check::Etcd,
             format!("{what}, and it may fill up: start it with --auto-compaction-retention=1h"),
         );
     }
@@ -201,16 +216,17 @@ fn silent(server: &EtcdMember, why: &str, answering: usize, all: usize) -> Strin
 }
 
 fn space(server: &EtcdMember, status: &EtcdStatus, revision: Revision, notes: &mut Notes) {
-    const CHECK: &str = "etcd";
+    const CHECK: Check = Check::Etcd;
     let (name, size) = (name(server), megabytes(status.size_bytes));
     if status.is_full() {
-        return notes.fail(
+        notes.fail(
             CHECK,
             format!(
                 "server {name} is full ({size} MB) and takes no writes. The primary keeps running, but nobody can take over: \
                  run `etcdctl compact {revision}`, `etcdctl defrag --cluster` and `etcdctl alarm disarm`"
             ),
         );
+        return;
     }
     for alarm in &status.alarms {
         notes.fail(
@@ -240,7 +256,6 @@ fn space(server: &EtcdMember, status: &EtcdStatus, revision: Revision, notes: &m
 #[cfg(test)]
 mod tests {
 
-    use super::super::Level;
     use super::*;
 
     fn server(status: Result<EtcdStatus, NoStatus>) -> EtcdMember {
@@ -264,7 +279,7 @@ mod tests {
             Evidence::first_hand(),
             &mut notes,
         );
-        assert!(notes.into_findings()[0].text.contains("only 2 servers"));
+        assert!(notes.into_findings()[0].fact.contains("only 2 servers"));
     }
 
     fn status(size_mb: u64, alarm: &str) -> EtcdStatus {

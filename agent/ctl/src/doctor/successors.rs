@@ -2,22 +2,23 @@
 
 use super::Patient;
 use super::notes::{Concern, Notes};
+use garden_report::diagnosis::Check;
 use garden_report::overview::differences::{self, Kind};
 use garden_report::overview::{Facts, problems};
 
 /// Compares each standby with the leader.
 pub fn differences(patient: &Patient<'_>, notes: &mut Notes) {
-    const CHECK: &str = "next leader";
+    const CHECK: Check = Check::NextLeader;
     let facts = patient.facts();
     for difference in differences::all(&facts) {
         match difference.kind {
             Kind::Defect => notes.fail(CHECK, difference.text),
             Kind::Setting => notes.warn(CHECK, difference.text),
             Kind::Unchecked => notes.add(CHECK, Concern::Unchecked, difference.text),
-            Kind::MissingCopy => notes.warn("replication slots", difference.text),
+            Kind::MissingCopy => notes.warn(Check::Slots, difference.text),
             // The check of the slots reports it once, unless `ignore_slots` names it.
-            Kind::LocalSlot => {}
-        }
+            Kind::LocalSlot => continue,
+        };
     }
     if facts.leader().is_none() {
         notes.add(
@@ -39,16 +40,14 @@ pub fn preferred(patient: &Patient<'_>, notes: &mut Notes) {
         let text = format!(
             "{name} has a higher failover_priority than the leader. `gardenctl switchover --preferred` hands over to it"
         );
-        notes.pass("preferred leader", patient.keys(), text);
+        notes.pass(Check::PreferredLeader, patient.keys(), text);
     }
 }
 
 /// Reports missing libraries and changed collations.
 pub fn databases(patient: &Patient<'_>, notes: &mut Notes) {
-    const CHECK: &str = "databases";
-    for problem in problems::defects(&patient.facts()) {
-        notes.fail(CHECK, problem.to_string());
-    }
+    const CHECK: Check = Check::Databases;
+    notes.extend(problems::defects(&patient.facts()));
     let profiles = patient.profiles();
     for (name, profile) in profiles.members {
         for (database, error) in &profile.refusals {
@@ -80,7 +79,7 @@ pub fn databases(patient: &Patient<'_>, notes: &mut Notes) {
 
 /// Reports commits that were lost lately.
 pub fn lost(patient: &Patient<'_>, notes: &mut Notes) {
-    const CHECK: &str = "lost commits";
+    const CHECK: Check = Check::LostCommits;
     let facts = Facts {
         receipts: patient.receipts.clone(),
         ..patient.facts()
@@ -94,7 +93,7 @@ pub fn lost(patient: &Patient<'_>, notes: &mut Notes) {
             format!(". Those commits may never have been acknowledged: that was {missing}")
         });
     for problem in problems::lost_commits(&facts) {
-        notes.warn(CHECK, problem.text + &doubt);
+        notes.warn(CHECK, problem.text() + &doubt);
     }
     notes.else_pass(
         CHECK,

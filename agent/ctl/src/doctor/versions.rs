@@ -6,6 +6,7 @@ use crate::access::cluster::Cluster;
 use crate::access::session::Session;
 use crate::keys::show::newer_postgres;
 use crate::roll::survey::Report;
+use garden_report::diagnosis::{Check, Origin};
 use std::time::Duration;
 
 /// Timeout of `GET /garden/restart`. The agent waits up to 3 s for PostgreSQL, and then runs a few programs.
@@ -13,11 +14,14 @@ const TRIAL_LIMIT: Duration = Duration::from_secs(7);
 
 /// Reports the members that have not been restarted since a newer PostgreSQL was installed.
 pub fn installed(patient: &Patient<'_>, notes: &mut Notes) {
-    const CHECK: &str = "PostgreSQL version";
+    const CHECK: Check = Check::Version;
     let reports = patient.reports();
     for (name, report) in reports.members {
         if let Some(text) = newer_postgres(report) {
-            notes.warn(CHECK, format!("{name}: {text}"));
+            notes
+                .warn(CHECK, format!("{name}: {text}"))
+                .of(name)
+                .from(Origin::Work);
         }
     }
     notes.else_pass(
@@ -40,21 +44,15 @@ pub async fn next_start(session: &Session, cluster: &Cluster) -> Vec<Finding> {
     let findings = responses.await.into_iter().filter_map(|(name, response)| {
         let document = response.ok().and_then(|response| response.json().ok());
         let Some(report) = document.as_ref().and_then(Report::parse) else {
-            return Some(Finding {
-                check: "next start",
-                level: Level::Unchecked,
-                text: format!("not checked on {name}, whose agent has not tried it"),
-            });
+            let text = format!("not checked on {name}, whose agent has not tried it");
+            return Some(Finding::new(Check::NextStart, Level::Unchecked, text).of(&name));
         };
-        let obstacle = report.obstacle?;
-        Some(Finding {
-            check: "next start",
-            level: Level::Fail,
-            text: format!(
-                "PostgreSQL on {name} would not start again: {obstacle}. Correct that file or install what is missing, or change the \
-                 setting with `gardenctl edit-config` or ALTER SYSTEM RESET"
-            ),
-        })
+        let text = format!(
+            "PostgreSQL on {name} would not start again: {}. Correct that file or install what is missing, or change the \
+             setting with `gardenctl edit-config` or ALTER SYSTEM RESET",
+            report.obstacle?
+        );
+        Some(Finding::new(Check::NextStart, Level::Fail, text).of(&name))
     });
     findings.collect()
 }

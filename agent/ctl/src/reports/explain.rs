@@ -58,10 +58,10 @@ pub async fn explain(session: &Session, args: Explain) -> CtlResult<()> {
         let seen = problems::from_outside(&facts, name, record);
         let silent = record.state.as_deref() == Some(SILENT);
         if let Some(problem) = seen {
-            print(&problem.text, INDENT);
+            print(&problem.text(), INDENT);
         }
         if let Some(problem) = problems::damaged_pages(&facts, name, record) {
-            print(&problem.text, INDENT);
+            print(&problem.text(), INDENT);
         }
         if !silent {
             if let Some(trouble) = record.trouble {
@@ -133,7 +133,7 @@ async fn own_words(
         return Vec::new();
     };
     match answer {
-        Err(err) => vec![problems::no_report(scope, name, &no_report(&err)).text],
+        Err(err) => vec![problems::no_report(scope, name, &no_report(&err)).text()],
         Ok(answer) => match report(&answer) {
             Some(document) if answer.status.is_success() && document.rule.is_some() => {
                 words(scope, name, &document)
@@ -187,7 +187,7 @@ fn words(scope: &str, name: &MemberName, document: &MemberReport) -> Vec<String>
         problems::wraparound(document),
         problems::not_reloaded(scope, name, document),
     ];
-    lines.extend(found.into_iter().flatten().map(|problem| problem.text));
+    lines.extend(found.into_iter().flatten().map(|problem| problem.text()));
     if let Some(job) = document.job.as_deref() {
         lines.push(format!("in progress: {job}"));
     }

@@ -172,7 +172,11 @@ pub fn members(cluster: &Cluster, layout: Layout, extended: bool, screen: Screen
 }
 
 fn caption(cluster: &Cluster) -> String {
-    let (scope, identity) = (&cluster.scope, cluster_table::identity(&cluster.snapshot));
+    let scope = &cluster.scope;
+    let identity = match cluster.etcd_away.is_some() && cluster.view.initialize.is_none() {
+        true => "unknown",
+        false => cluster_table::identity(&cluster.snapshot),
+    };
     match cluster.group {
         Some(group) => format!("Citus cluster: {scope} (group: {group}, {identity})"),
         None => format!("Cluster: {scope} ({identity})"),

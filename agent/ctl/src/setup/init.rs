@@ -10,6 +10,7 @@ use crate::error::{CtlResult, says};
 use crate::{prose, proxy, say};
 use garden_config::Location;
 use garden_config::backup::{S3, Syntax};
+use garden_config::notify::{EXPECTED_URL, is_url};
 use proto::dcs::hosts::Host;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
@@ -28,6 +29,8 @@ struct Cluster<'a> {
     backup: Value,
     /// `garden.backup` in each member's file.
     own_backup: Value,
+    /// `garden.notify` in each member's file.
+    notify: Map<String, Value>,
     files: BTreeMap<String, String>,
     superuser: String,
     replication: String,
@@ -45,10 +48,13 @@ pub fn init(args: &Init) -> CtlResult<()> {
         .clone()
         .unwrap_or_else(|| PathBuf::from(&args.name));
     let dir = std::path::absolute(&dir).map_err(files::failed("use", &dir))?;
-    let arguments = json!({
+    let mut arguments = json!({
         "name": args.name, "hosts": cluster.hosts, "also": also, "postgres": args.postgres,
         "backup": [cluster.backup, cluster.own_backup],
     });
+    if !cluster.notify.is_empty() {
+        set(&mut arguments, "", "notify", cluster.notify.clone());
+    }
     let earlier = files::read_if_there(dir.join(ARGUMENTS))?;
     if earlier
         .and_then(|text| serde_json::from_str(&text).ok())
@@ -80,6 +86,13 @@ pub fn init(args: &Init) -> CtlResult<()> {
     say!("Copy each bundle to its host, and run there as root:");
     for host in &cluster.hosts {
         say!("  {}: gardenctl join {}.bundle", host.address, host.name);
+    }
+    if cluster.notify.is_empty() {
+        prose!(
+            "Nobody will be told of a problem until you set garden.notify on the hosts, or scrape them with Prometheus."
+        );
+    } else {
+        prose!("When the cluster runs, `gardenctl notify-test` sends a test message.");
     }
     prose!(
         "Then keep {} in a safe place, and on none of the hosts. New hosts need its ca.key, and no backup can be \
@@ -120,6 +133,7 @@ impl<'a> Cluster<'a> {
             hosts,
             backup,
             own_backup,
+            notify: notify(args)?,
             files,
             superuser: secret()?,
             replication: secret()?,
@@ -218,6 +232,9 @@ impl<'a> Cluster<'a> {
                 "pooler_authentication": {"username": proxy::POOLER_USER, "password": self.pooler},
             },
         });
+        if !self.notify.is_empty() {
+            set(&mut config, "/garden", "notify", self.notify.clone());
+        }
         if let Some(version) = self.args.postgres {
             bundle::use_postgres(&mut config, name, version);
         }
@@ -265,6 +282,32 @@ impl<'a> Cluster<'a> {
             },
         })
     }
+}
+
+/// The receivers that were named. No error quotes one, because they are secrets.
+fn notify(args: &Init) -> CtlResult<Map<String, Value>> {
+    let mut section = Map::new();
+    for (key, text) in [
+        ("webhook", &args.notify_webhook),
+        ("command", &args.notify_command),
+        ("heartbeat", &args.notify_heartbeat),
+    ] {
+        let Some(text) = text
+            .as_deref()
+            .map(str::trim)
+            .filter(|text| !text.is_empty())
+        else {
+            continue;
+        };
+        if key != "command" && !is_url(text) {
+            return says(
+                format!("--notify-{key}: expected {EXPECTED_URL}"),
+                "nothing was written; see `gardenctl init --help`",
+            );
+        }
+        section.insert(key.into(), text.into());
+    }
+    Ok(section)
 }
 
 /// `garden.backup.s3` for the dynamic configuration and for the members' files. Adds the files that the latter names.
@@ -363,7 +406,7 @@ mod tests {
         let (dir, key) = (temp.path().join("garden"), temp.path().join("key"));
         std::fs::write(&key, "\u{feff}access-key\r\n").expect("written");
         let line = format!(
-            "{HOSTS} --backup s3://b/p --s3-region r --s3-key-file {0} --s3-secret-file {0}",
+            "{HOSTS} --notify-webhook https://example.org/a --backup s3://b/p --s3-region r --s3-key-file {0} --s3-secret-file {0}",
             key.display()
         );
         run(&dir, &line).expect("made");
@@ -382,6 +425,10 @@ mod tests {
         }
         let first = Bundle::read(&dir.join("a.bundle")).expect("a bundle");
         assert_eq!(first.files["s3.key"], "access-key\n");
+        assert_eq!(
+            first.config["garden"]["notify"],
+            json!({"webhook": "https://example.org/a"})
+        );
         let dynamic = first.config["bootstrap"]["dcs"]
             .as_object()
             .expect("an object");
@@ -411,6 +458,7 @@ mod tests {
             "a=10.0.0.1 --backup none --s3-region r",
             "a=10.0.0.1 --backup none --name ../x",
             "a=10.0.0.1 --backup none --also db:5000",
+            "a=10.0.0.1 --backup none --notify-webhook ntfy.example.org/topic",
         ] {
             assert!(run(&temp.path().join("garden"), line).is_err(), "{line}");
             assert!(

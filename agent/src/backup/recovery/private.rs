@@ -166,20 +166,15 @@ impl Private {
             }
             programs.pause_for(POLLS.0).await?;
         }
-        let cause = [
-            self.logged("PANIC:"),
-            self.logged("FATAL:"),
-            self.logged("could not open configuration file"),
-        ]
-        .concat();
+        let cause = decisive(&tail(&log));
         if cause.is_empty() {
             started?;
+            bail!(
+                "PostgreSQL has stopped without an error (see {})",
+                log.display()
+            );
         }
-        bail!(
-            "PostgreSQL has stopped: {} (see {})",
-            cause.join("; "),
-            log.display()
-        )
+        bail!("PostgreSQL has stopped: {cause}")
     }
 
     fn show_progress(&self) {
@@ -290,4 +285,43 @@ pub fn tail(path: &Path) -> String {
         file.read_to_end(&mut bytes).map(|_| bytes)
     };
     String::from_utf8_lossy(&read().unwrap_or_default()).into_owned()
+}
+
+/// The messages that say why a server has not started, with secrets masked. "Contains errors" only follows the line
+/// that names the setting, and a missing WAL record precedes its `PANIC`.
+fn decisive(log: &str) -> String {
+    const NAMING: [&str; 6] = [
+        "could not open configuration file",
+        "invalid value for parameter",
+        "is outside the valid range",
+        "unrecognized configuration parameter",
+        "syntax error in file",
+        "invalid checkpoint record",
+    ];
+    let said = |line: &str| {
+        let fatal = ["PANIC:", "FATAL:"]
+            .into_iter()
+            .find_map(|mark| line.split_once(mark));
+        let naming = || {
+            line.split_once("LOG:")
+                .filter(|_| NAMING.iter().any(|part| line.contains(part)))
+        };
+        // A message may quote a command.
+        fatal
+            .or_else(naming)
+            .map(|(_, text)| crate::postgres::tool::without_secrets_of(text, text.trim()))
+    };
+    Vec::from_iter(log.lines().filter_map(said)).join("; ")
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_line_that_names_a_wrong_setting_is_quoted() {
+        let log = "1 LOG:  invalid value for parameter \"wal_level\": \"hot\"\n2 LOG:  other\n3 FATAL:  file contains errors\n";
+        assert_eq!(
+            super::decisive(log),
+            "invalid value for parameter \"wal_level\": \"hot\"; file contains errors"
+        );
+    }
 }

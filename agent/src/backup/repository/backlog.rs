@@ -3,6 +3,7 @@
 //! The worst case: an archiver that is slow but steady keeps a backup running for up to a day for each segment.
 
 use super::{Repository, blocking, failure};
+use crate::postgres::observe::archiver;
 use anyhow::{Result, ensure};
 use garden_backup::catalog::ArchivedTimeline;
 use std::path::Path;
@@ -42,18 +43,23 @@ fn has_all(archived: &ArchivedTimeline, (first, last): &Awaited) -> bool {
 }
 
 /// Why the WAL is missing, if the archiver has `left` files to finish. `is_ours`: the agent has supplied its command.
-fn not_archived(is_ours: bool, left: usize, patience: Duration) -> String {
+fn not_archived(is_ours: bool, left: usize, patience: Duration, said: Option<String>) -> String {
     let why = match (is_ours, left) {
         (false, _) => String::from("check archive_command"),
         (true, 0) => String::from(
             "it was dropped above garden.backup.wal_limit, or a setting in PostgreSQL's own files has sent it elsewhere",
         ),
         (true, _) => format!(
-            "no file could be stored there for {}. PostgreSQL's log has the cause of each failed attempt",
+            "no file could be stored there for {}",
             proto::time::human(patience)
         ),
     };
-    format!("{}: {why}", failure::NOT_ARCHIVED)
+    let said = said.map(|said| format!(". The last attempt has failed: {said}"));
+    format!(
+        "{}: {why}{}",
+        failure::NOT_ARCHIVED,
+        said.unwrap_or_default()
+    )
 }
 
 /// How many files the archiver has yet to finish, up to this segment.
@@ -126,7 +132,12 @@ impl Repository {
         let is_ours = self.settings.supplied.contains(&"archive_command");
         ensure!(
             archive.iter().any(|it| has_all(it, segments)),
-            not_archived(is_ours, left, patience)
+            not_archived(
+                is_ours,
+                left,
+                patience,
+                archiver::last_error(data_dir.into()).await
+            )
         );
         // Its pauses between two looks grow with the time that it has waited.
         let until = Instant::now() + began.elapsed();
@@ -147,7 +158,7 @@ mod tests {
     #[test]
     fn only_the_operators_own_archive_command_is_blamed() {
         for (is_ours, left) in [(true, 0), (true, 3), (false, 0), (false, 3)] {
-            let told = not_archived(is_ours, left, PATIENCE);
+            let told = not_archived(is_ours, left, PATIENCE, None);
             assert_eq!(told.contains("archive_command"), !is_ours, "{told}");
         }
     }

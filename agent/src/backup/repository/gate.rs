@@ -43,9 +43,25 @@ pub fn main(args: &Args) -> ExitCode {
                 "garden-agent: {} is not archived: {error:#}",
                 args.file.display()
             );
+            // The agent cannot read PostgreSQL's standard error. Without the note, it only lacks the cause.
+            let name = args.file.file_name().unwrap_or_default().to_string_lossy();
+            if let Some(beside) = args.conf.parent().filter(|_| args.conf.is_file()) {
+                let _ = notes::write(beside, notes::REFUSAL, Some(&format!("{name}\n{error:#}")));
+            }
             ExitCode::FAILURE
         }
     }
+}
+
+/// Why a file that still waits was not archived. Does blocking I/O.
+pub(crate) fn refusal(data_dir: &Path) -> Option<String> {
+    let note = notes::read(&home(data_dir), notes::REFUSAL).ok()??;
+    let note = String::from_utf8_lossy(&note);
+    let (name, error) = note.split_once('\n')?;
+    let waits = data_dir
+        .join(format!("pg_wal/archive_status/{name}.ready"))
+        .exists();
+    waits.then(|| error.to_owned())
 }
 
 fn push(args: &Args) -> Result<()> {

@@ -275,6 +275,7 @@ impl Service {
         }
         self.reader.describe(&mut state);
         self.describe_upkeep(&mut state);
+        state.is_unjudged = has_repository && state.read_at.is_some() && coverage.is_none();
         if let Some(coverage) = coverage {
             state.abandoned.clone_from(&coverage.abandoned);
             state.gap.clone_from(&coverage.gap);

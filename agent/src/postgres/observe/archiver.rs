@@ -1,14 +1,16 @@
 //! Monitors WAL archiving. Files that cannot be archived accumulate until the disk is full.
 
 use super::probe::SQL_LIMIT;
+use super::server_log;
 use crate::alarm::Alarm;
 use crate::clock;
 use crate::log::Pauses;
 use crate::postgres::context::PgContext;
 use crate::postgres::shared::Shared;
+use crate::postgres::tool::without_secrets_of;
 use garden_client::disk;
 use proto::core::reason::{Cause, with_advice};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use tokio_postgres::Client;
@@ -84,6 +86,42 @@ async fn look(shared: &Shared) -> Option<String> {
     ))
 }
 
+/// What the `archive_command` has said about the file that it cannot archive, with secrets masked.
+pub(crate) async fn last_error(data_dir: PathBuf) -> Option<String> {
+    let read = move || {
+        let waiting = backlog(&data_dir)?;
+        let logged = || {
+            said_in(&server_log::tail(
+                &data_dir,
+                SystemTime::now() - waiting.age,
+            )?)
+        };
+        crate::backup::repository::gate::refusal(&data_dir).or_else(logged)
+    };
+    disk::on_disk(read).await?
+}
+
+/// The last failure in PostgreSQL's log. The command's own line comes just before it, and has no severity.
+fn said_in(log: &str) -> Option<String> {
+    let (before, after) = log.rsplit_once("archive command failed with ")?;
+    let (status, rest) = after.split_once('\n')?;
+    // Without the command, its secrets could not be masked.
+    let (_, command) = rest
+        .lines()
+        .next()?
+        .split_once("The failed archive command was: ")?;
+    let own = before
+        .lines()
+        .rev()
+        .nth(1)
+        .filter(|line| !line.contains(":  ") && !line.starts_with('\t'));
+    let said = own.map_or_else(
+        || status.to_owned(),
+        |line| format!("{} ({status})", line.trim()),
+    );
+    Some(without_secrets_of(command, &said))
+}
+
 /// How many files a shutdown would wait for. It does not wait for an archiver that fails.
 pub(crate) async fn awaited_files(ctx: &PgContext) -> Option<usize> {
     const WORKS: &str = "SELECT FROM pg_catalog.pg_stat_archiver \
@@ -150,6 +188,22 @@ async fn why(client: &Client) -> Result<Option<String>, tokio_postgres::Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_words_of_a_failing_command_are_found_without_its_secrets() {
+        let failure = "12:00 [7] LOG:  archive command failed with exit code 1\n\
+            12:00 [7] DETAIL:  The failed archive command was: PASSWORD=swordfish push pg_wal/1\n";
+        let said = said_in(&format!("push: swordfish is refused\n{failure}")).expect("found");
+        assert!(
+            said.ends_with(" is refused (exit code 1)") && !said.contains("swordfish"),
+            "{said}"
+        );
+        let mute = said_in(&format!(
+            "12:00 [9] STATEMENT:  SELECT 'private'\n{failure}"
+        ));
+        assert_eq!(mute.as_deref(), Some("exit code 1"));
+        assert_eq!(said_in("12:00 [7] LOG:  checkpoint complete\n"), None);
+    }
 
     #[test]
     fn the_archive_backlog_names_its_oldest_file() {

@@ -23,6 +23,7 @@ pub(crate) mod receiver;
 pub(crate) mod refusals;
 pub(crate) mod reloaded;
 pub(crate) mod sampler;
+pub(crate) mod server_log;
 mod sessions;
 pub(crate) mod timeline;
 pub mod waits;

@@ -140,16 +140,19 @@ async fn certificates(ctx: &PgContext, client: &Client, profile: &mut Profile) -
                 .flat_map(|own| tls::host_names(own))
                 .collect();
         }
-        let ends = chain
+        let all = chain
             .iter()
-            .filter_map(|certificate| Some(tls::validity(certificate)?.1));
+            .filter_map(|certificate| tls::validity(certificate));
         // A chain needs all its certificates, but a bundle of authorities may keep expired ones.
-        let until = if key == "ssl_ca_file" || key.ends_with("sslrootcert") {
-            ends.max()
+        let validity = if key == "ssl_ca_file" || key.ends_with("sslrootcert") {
+            all.max_by_key(|(_, until)| *until)
         } else {
-            ends.min()
+            all.min_by_key(|(_, until)| *until)
         };
-        profile.certificates.extend(until.map(|until| (key, until)));
+        if let Some((since, until)) = validity {
+            profile.certificates_since.insert(key.clone(), since);
+            profile.certificates.insert(key, until);
+        }
     }
     Some(())
 }

@@ -15,7 +15,10 @@ use crate::clock;
 use axum::extract::State;
 use axum::http::{HeaderMap, Method, Uri, header};
 use collect::Journals;
+use garden_report::diagnosis::{Check, Level};
+use garden_report::overview::{Facts, Overview, Severity};
 use page::Page;
+use proto::ids::MemberName;
 use proto::time::MonoTime;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +27,9 @@ use tokio::sync::Mutex;
 /// How long collected responses are cached. The time counts from the last response, so that viewers
 /// who waited during the collection reuse the result.
 const REUSE_FOR: Duration = Duration::from_secs(1);
+
+/// How long a page that looks healthy waits for the checks of `doctor`, before it says that they are running.
+const DIAGNOSIS_WAIT: Duration = Duration::from_millis(2500);
 
 /// The cache that all viewers share. The request that collects holds the lock.
 #[derive(Clone, Default)]
@@ -35,6 +41,43 @@ struct Cached {
     journals: Journals,
     survey: survey::Survey,
     backups: backups::Backups,
+    /// The last assessment, and since when it has been the same.
+    assessment: Option<(Assessment, MonoTime)>,
+}
+
+/// The leader, and the check, level and member of each problem.
+type Assessment = (Option<MemberName>, Vec<(Check, Level, Option<MemberName>)>);
+
+impl Cached {
+    /// The overview with the findings of `doctor`. Those from before its last change would contradict it.
+    async fn diagnosed(&mut self, shared: &Shared, facts: &Facts) -> Overview {
+        let overview = Overview::of(facts);
+        let problems = overview
+            .problems
+            .iter()
+            .map(|one| (one.check, one.level, one.member.clone()));
+        let assessment = (facts.leader().cloned(), problems.collect());
+        let kept = self
+            .assessment
+            .take()
+            .filter(|(before, _)| *before == assessment);
+        let (_, changed) = *self
+            .assessment
+            .insert(kept.unwrap_or((assessment, clock::now())));
+        // A page that has bad news must not wait with it.
+        let patience = match overview.severity {
+            Severity::Ok => DIAGNOSIS_WAIT,
+            Severity::Warning | Severity::Critical => Duration::ZERO,
+        };
+        overview.with(
+            shared
+                .state
+                .checkup
+                .current(changed, patience)
+                .await
+                .as_deref(),
+        )
+    }
 }
 
 #[derive(Clone)]
@@ -75,7 +118,15 @@ async fn current(shared: Arc<Shared>, cache: Cache) -> Option<Collection> {
         cached.backups.complete(&shared, &mut facts).await;
         let change = cached.journals.last_change(&shared, &mut facts).await;
         let log = shared.state.etcd.events();
-        let page = Arc::new(Page::new(&published, &facts, change, &log, clock::wall()));
+        let overview = cached.diagnosed(&shared, &facts).await;
+        let page = Arc::new(Page::new(
+            &published,
+            &facts,
+            overview,
+            change,
+            &log,
+            clock::wall(),
+        ));
         let ended = clock::now();
         cached
             .last

@@ -67,11 +67,12 @@ impl Page {
     pub(super) fn new(
         published: &Published,
         facts: &Facts,
+        overview: Overview,
         change: Option<LastChange>,
         log: &Log,
         now: WallTime,
     ) -> Self {
-        let (me, overview) = (published.settings.me.clone(), Overview::of(facts));
+        let me = published.settings.me.clone();
         let depths: Vec<usize> = overview.tree.iter().map(|node| node.depth).collect();
         let row = |(index, node): (usize, &Node)| {
             let below = depths.get(index + 1..).unwrap_or_default();

@@ -8,6 +8,7 @@ use chaos_tests::ports::{self, Ports};
 use chaos_tests::procedures::shell;
 use chaos_tests::steps::{BOOTSTRAP_LIMIT, SETTLE_LIMIT};
 use chaos_tests::{Builder, Cluster, Member, cluster_test};
+use garden_report::diagnosis::Check;
 use garden_report::metrics::targets::{ETCD_PORT, HAPROXY_PORT};
 use nix::sys::signal::Signal;
 use prometheus::{DOCTOR_INTERVAL, Prometheus};
@@ -103,7 +104,13 @@ async fn a_healthy_cluster_has_data_and_no_finding(
     let checks =
         |rows: &[Value]| BTreeSet::from_iter(rows.iter().map(|row| row["check"].to_string()));
     let printed = cluster.ctl_ok(&["doctor", "--format", "json"]).await?;
-    let printed = checks(&serde_json::from_str::<Vec<Value>>(&printed)?);
+    let mut printed: Vec<Value> = serde_json::from_str(&printed)?;
+    for row in &mut printed {
+        if serde_json::from_value::<Check>(row["check"].clone())?.is_about_security() {
+            row["check"] = json!("security");
+        }
+    }
+    let printed = checks(&printed);
     let exported = checks(&prometheus.query("garden_doctor_findings").await?);
     ensure!(printed == exported, "{printed:?} {exported:?}");
     Ok(())
@@ -136,7 +143,7 @@ async fn findings_of_doctor_alert(cluster: &Cluster, prometheus: &Prometheus) ->
     std::fs::write(&standby.config, file)?;
     prometheus.until(&failed, 0).await?;
     let log = standby.log_since(0);
-    ensure!(log.contains("for the metrics could not run"), "{log}");
+    ensure!(log.contains("the checks of doctor could not run"), "{log}");
     prometheus.fires("DoctorFails", check, 0).await
 }
 

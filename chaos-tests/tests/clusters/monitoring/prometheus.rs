@@ -17,7 +17,7 @@ const LIMIT: Duration = Duration::from_secs(300);
 /// The pause between two queries.
 const POLL: Duration = Duration::from_secs(1);
 
-/// The `garden.doctor_interval` of the test, a thirtieth of the default.
+/// The `garden.doctor_interval` of the test, a fifteenth of the default.
 pub const DOCTOR_INTERVAL: u64 = 4;
 
 pub struct Prometheus {

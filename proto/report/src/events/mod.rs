@@ -141,6 +141,11 @@ impl Event {
         Self { failed, ..self }
     }
 
+    /// What identifies a change of leader, however often its facts are completed.
+    pub(crate) fn id(&self) -> &str {
+        &self.id
+    }
+
     /// How often it has happened.
     pub fn count(&self) -> u32 {
         self.repeated.map_or(1, |(count, _)| count)

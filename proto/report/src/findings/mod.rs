@@ -221,6 +221,13 @@ pub fn of_leader(
                 .check
                 .then(|| Finding::new(Topic::Missing, fact, action)),
         );
+    } else if state.is_unjudged {
+        let fact = format!("the backups are not checked, because {name} does not run as a primary");
+        found.push(Finding::new(
+            Topic::Unchecked,
+            fact,
+            "That says nothing against them",
+        ));
     } else {
         found.extend(damage(state, now));
         found.extend(damaged(state));
@@ -295,7 +302,7 @@ fn disk(state: &State) -> Option<Finding> {
         size(state.waiting_wal_bytes),
         time(seconds)
     );
-    let action = "Repair the archive; PostgreSQL's log has the error";
+    let action = "Repair the archive; `gardenctl doctor` shows its error";
     Some(Finding::new(Topic::Disk, fact, action).urgent_if(seconds < SOON))
 }
 
@@ -445,6 +452,9 @@ pub fn summary(state: &State) -> String {
     };
     let period = match (state.restorable, state.read_at) {
         (Some(period), _) => format!("restorable from {} to {}", utc(period.from), utc(period.to)),
+        (None, Some(_)) if state.is_unjudged => {
+            String::from("the restorable period is unknown until a primary runs")
+        }
         (None, Some(_)) => String::from("nothing is restorable"),
         (None, None) => return format!("{repository} has not been read"),
     };

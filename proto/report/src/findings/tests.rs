@@ -209,3 +209,15 @@ fn the_summary_does_not_present_an_old_listing_as_current() {
     let stale = text(json!({"error": "e", "read_at": ago(1)}));
     assert_eq!(stale, format!("as of 1970-04-10 23:00:00 UTC: {period}"));
 }
+
+#[test]
+fn a_leader_that_is_no_primary_yet_does_not_deny_the_backups() {
+    let reply = reply(&json!({"restorable": null, "is_unjudged": true}));
+    let state = reply.state().unwrap();
+    assert!(summary(state).starts_with("the restorable period is unknown"));
+    let found = of_leader(&"a".into(), state, false, NOW);
+    assert_eq!(
+        Vec::from_iter(found.iter().map(|one| one.topic)),
+        [Topic::Unchecked]
+    );
+}

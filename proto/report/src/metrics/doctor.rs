@@ -1,30 +1,16 @@
 //! The findings of `gardenctl doctor` as series. Their texts are left out, because `/metrics` needs no password.
 
 use super::{Page, Published, escape};
-use serde::{Deserialize, Serialize};
+use crate::diagnosis::public::Counts;
 use std::collections::BTreeMap;
 use std::time::Duration;
-
-/// The number of findings of one check, by level. All are zero if the check has passed.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Counts {
-    /// Problems that need immediate attention.
-    pub fail: u32,
-    /// Problems that are not urgent.
-    pub warn: u32,
-    /// Parts of the check that were refused or not answered.
-    pub unchecked: u32,
-}
-
-/// The result of one run, by the name of the check. The names are constants of the program.
-pub type Findings = BTreeMap<String, Counts>;
 
 /// What an agent knows from its runs of `doctor`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Checkup {
     /// Empty if there is no recent result.
-    pub findings: Findings,
-    /// The time since the last complete run or, before that, since the first scrape.
+    pub findings: BTreeMap<&'static str, Counts>,
+    /// The time since the last complete run or, if that is longer ago, since the scrapes began.
     pub age: Duration,
     /// Whether the last run ended without a result.
     pub failed: bool,
@@ -34,7 +20,7 @@ pub struct Checkup {
 pub fn series(published: &Published, checkup: &Checkup) -> String {
     const NAME: &str = "garden_doctor_findings";
     let mut page = Page::new(published);
-    let help = "The number of findings of gardenctl doctor, by check and by level: fail, warn or unchecked. Absent without a recent result.";
+    let help = "The number of findings of gardenctl doctor, by check and by level: fail, warn or unchecked. The checks about security count as one, named security. Absent without a recent result.";
     page.head("gauge", NAME, help, "");
     let labels = page.labels.trim_end_matches('}');
     for (check, counts) in &checkup.findings {
@@ -74,7 +60,7 @@ mod tests {
             ..Counts::default()
         };
         let checkup = Checkup {
-            findings: Findings::from([(String::from("next leader"), counts)]),
+            findings: [("next leader", counts)].into(),
             age: Duration::from_millis(7500),
             failed: true,
         };

@@ -6,7 +6,8 @@ use crate::rest::MemberReport;
 use crate::rest::live::{Heard, SILENT};
 use crate::rest::profile::Profile;
 use proto::config::ClusterConfig;
-use proto::dcs::{ClusterView, Initialize, MemberRecord, PgRole};
+use proto::core::reason::Cause;
+use proto::dcs::{ClusterView, Initialize, MemberRecord, PgRole, Trouble};
 use proto::ids::MemberName;
 use proto::time::WallTime;
 use std::collections::BTreeMap;
@@ -194,6 +195,34 @@ impl Facts {
     /// The response of a member to `GET /garden`, if there is one.
     pub fn report(&self, name: &MemberName) -> Option<&MemberReport> {
         self.reports.get(name)?.as_ref().ok()
+    }
+
+    /// Whether this member's disk is full, also if that keeps its PostgreSQL from running.
+    pub fn has_full_disk(&self, name: &MemberName) -> bool {
+        let trouble = self.view.member(name).and_then(|record| record.trouble);
+        trouble == Some(Trouble::DiskFull)
+            || self
+                .report(name)
+                .is_some_and(|report| report.has_cause(Cause::DiskFull))
+    }
+
+    /// The members whose disks are full.
+    pub fn full_disks(&self) -> Vec<MemberName> {
+        let names = self.members().map(|(name, _)| name);
+        names
+            .filter(|name| self.has_full_disk(name))
+            .cloned()
+            .collect()
+    }
+
+    /// Whether no change of leader can help, because the disk of every member is full.
+    pub fn are_all_disks_full(&self) -> bool {
+        !self.view.members.is_empty() && self.full_disks().len() == self.view.members.len()
+    }
+
+    /// Whether the keys were not read, not even from a member's memory. Their absence then proves nothing.
+    pub fn are_keys_unknown(&self) -> bool {
+        self.etcd == EtcdState::Unavailable && self.view.config.document().is_none()
     }
 
     /// Whether a standby reports that the last leader's PostgreSQL runs on without its agent, as it may after a pause.

@@ -24,9 +24,10 @@ pub mod work;
 
 pub use facts::{EtcdState, Facts, NoReport, Reports};
 pub use forecast::{Blocker, Forecast, Loss};
-pub use problems::Problem;
 pub use tree::{Node, Role};
 pub use work::{Work, WorkKind};
+
+use crate::diagnosis::{self, Check, Diagnosis, Finding, Level, Origin, Sight};
 
 /// How urgently an operator is needed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -63,8 +64,8 @@ pub struct Overview {
     pub severity: Severity,
     /// Whether a member would take over.
     pub forecast: Forecast,
-    /// The problems, most severe first. A healthy cluster has none.
-    pub problems: Vec<Problem>,
+    /// The problems: causes first, and then the most severe. A healthy cluster has none.
+    pub problems: Vec<Finding>,
     /// Every member, depth first: the leader, and each standby after the member from which it replicates.
     pub tree: Vec<Node>,
     /// What is running or scheduled.
@@ -77,8 +78,8 @@ impl Overview {
         let forecast = Forecast::of(facts);
         let planned = planned::change(facts, forecast.is_ready() != Some(false));
         let mut problems = problems::all(facts, planned.is_some() || planned::is_settling(facts));
-        problems.sort_by_key(|problem| std::cmp::Reverse(problem.severity));
-        let severities = problems.iter().map(|problem| problem.severity);
+        diagnosis::sort(&mut problems);
+        let severities = problems.iter().map(|problem| problem.level.severity());
         let (headline, outlook, severity) = match planned {
             Some(headline) => (
                 headline,
@@ -102,10 +103,72 @@ impl Overview {
         }
     }
 
+    /// Adds what the checks of `doctor` have found beyond these problems, as far as anybody may see it. `None` stands
+    /// for a diagnosis that is not ready.
+    #[must_use]
+    pub fn with(mut self, diagnosis: Option<&Diagnosis>) -> Self {
+        if diagnosis.is_some_and(|found| found.sight == Sight::LockedOut) {
+            self.forget_others();
+        }
+        let mut added = diagnosis::public::findings(diagnosis, &self.problems);
+        for finding in &mut added {
+            // A planned change makes these checks fail for a moment, and the facts of the page are the newer ones.
+            let is_live = [
+                Check::Leader,
+                Check::Failover,
+                Check::Commits,
+                Check::ClientPath,
+            ]
+            .contains(&finding.check);
+            if is_live && diagnosis.is_some_and(|found| found.is_changing) {
+                finding.level = finding.level.min(Level::Warn);
+            }
+            let severity = finding.level.severity();
+            self.severity = self.severity.max(severity);
+            let own = self
+                .tree
+                .iter_mut()
+                .filter(|node| finding.member.as_ref() == Some(&node.name));
+            own.for_each(|node| node.severity = node.severity.max(severity));
+        }
+        self.problems.extend(added);
+        diagnosis::sort(&mut self.problems);
+        self
+    }
+
+    /// With an expired certificate, members seem down that are not, and no other advice can help.
+    fn forget_others(&mut self) {
+        self.headline = String::from("A certificate has expired.");
+        self.outlook =
+            String::from("Until it is renewed, it is not known whether a standby can take over.");
+        self.forecast = Forecast::Unknown;
+        self.problems
+            .retain(|problem| problem.origin == Origin::Cause);
+        for node in self.tree.iter_mut().filter(|node| node.rule.is_none()) {
+            node.state = String::from("unknown");
+            node.place = String::from("cannot be asked");
+        }
+    }
+
     /// The present state and the failover forecast, as one text.
     pub fn verdict(&self) -> String {
         format!("{} {}", self.headline, self.outlook)
     }
+}
+
+/// Whether planned work is stopping members, or a change of leader has just ended.
+pub fn is_changing(facts: &Facts) -> bool {
+    let stops = |report: &crate::rest::MemberReport| {
+        report.job.as_deref() == Some("restart")
+            || report
+                .rule
+                .as_ref()
+                .is_some_and(|rule| rule.starts_with("shutdown-"))
+    };
+    !facts.parked.is_empty()
+        || planned::change(facts, true).is_some()
+        || planned::is_settling(facts)
+        || facts.reports.values().flatten().any(stops)
 }
 
 #[cfg(test)]

@@ -93,7 +93,7 @@ fn a_command_comes_from_the_action_and_has_nothing_that_a_shell_interprets() {
     for (name, command) in [("b", Some("gardenctl reload demo b")), ("b;id", None)] {
         let problem = problems::not_reloaded("demo", &name.into(), &MemberReport::parse(&report))
             .expect("a problem");
-        assert_eq!(problem.command.as_deref(), command);
+        assert_eq!(problem.command().map(str::to_owned).as_deref(), command);
     }
 }
 
@@ -378,4 +378,21 @@ fn a_slot_that_the_agents_would_create_again_is_not_dropped_in_sql() {
         let text = slots::release("demo", &facts.view, &facts.config, slot);
         assert!(text.ends_with(advice), "{text}");
     }
+}
+
+#[test]
+fn with_an_expired_certificate_no_member_is_called_down() {
+    let facts = cluster(&json!({"members/b": null, "status": {"retain_slots": ["b"]}}));
+    let expired = Finding::new(Check::Certificates, Level::Fail, "x").from(Origin::Cause);
+    let diagnosis = Diagnosis {
+        findings: vec![expired],
+        sight: Sight::LockedOut,
+        ..Diagnosis::default()
+    };
+    let overview = Overview::of(&facts).with(Some(&diagnosis));
+    assert_eq!(
+        (overview.severity, overview.problems.len()),
+        (Severity::Critical, 1)
+    );
+    assert!(overview.tree.iter().all(|node| node.state == "unknown"));
 }

@@ -2,8 +2,9 @@
 
 use super::facts::is_streaming;
 use super::forecast::{self, Loss};
-use super::{EtcdState, Facts, Problem, Severity, verdict};
+use super::{EtcdState, Facts, Severity, verdict};
 use crate::cluster_table::{self, MemberRow, WalCell};
+use crate::diagnosis::Finding;
 use crate::rest::cluster::member_role;
 use proto::config::Tags;
 use proto::dcs::MemberRecord;
@@ -92,7 +93,7 @@ pub struct Node {
 }
 
 /// Every member, depth first.
-pub(super) fn of(facts: &Facts, problems: &[Problem]) -> Vec<Node> {
+pub(super) fn of(facts: &Facts, problems: &[Finding]) -> Vec<Node> {
     let mut rows = cluster_table::tree(&facts.view, &facts.config);
     // Add the members that replicate from each other in a cycle, which the tree omits.
     for row in cluster_table::rows(&facts.view, &facts.config) {
@@ -120,7 +121,7 @@ pub(super) fn of(facts: &Facts, problems: &[Problem]) -> Vec<Node> {
         .collect()
 }
 
-fn node(facts: &Facts, row: MemberRow, record: &MemberRecord, problems: &[Problem]) -> Node {
+fn node(facts: &Facts, row: MemberRow, record: &MemberRecord, problems: &[Finding]) -> Node {
     let name = &row.name;
     let lag = |cell: WalCell| match cell {
         WalCell::At { lsn, .. } => Some(facts.view.status.optime?.bytes_ahead_of(lsn)),
@@ -137,7 +138,9 @@ fn node(facts: &Facts, row: MemberRow, record: &MemberRecord, problems: &[Proble
         depth: row.depth,
         upstream: upstream(facts, name, record).cloned(),
         role: Role::of(facts, name),
-        severity: own.map(|p| p.severity).fold(Severity::Ok, Severity::max),
+        severity: own
+            .map(|p| p.level.severity())
+            .fold(Severity::Ok, Severity::max),
         streaming: is_streaming(record),
         api_url: record.api_url.clone(),
         timeline: row.timeline,

@@ -12,6 +12,7 @@ pub mod failovers;
 pub(crate) mod fixture;
 pub mod handover;
 pub mod health;
+pub mod host;
 pub mod json;
 pub mod live;
 pub mod member;

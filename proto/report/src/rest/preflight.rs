@@ -28,6 +28,8 @@ pub enum Topic {
     RestAccess,
     /// A `trust` rule in `pg_hba.conf` that no configuration names.
     Trust,
+    /// A `trust` rule for other hosts that the owner has asked for.
+    RemoteTrust,
     /// A setting that has no effect, or defeats a guarantee.
     Setting,
     /// The WAL archive cannot be read, or has a timeline of another server.

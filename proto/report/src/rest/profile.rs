@@ -17,6 +17,8 @@ pub struct Profile {
     pub certificate_names: BTreeSet<String>,
     /// When the certificates of PostgreSQL and of the agent's logins expire, in seconds since 1970, by setting.
     pub certificates: BTreeMap<String, u64>,
+    /// When those certificates began to be valid. An older agent sends none.
+    pub certificates_since: BTreeMap<String, u64>,
     /// What fails or returns wrong results on this member, with advice.
     pub defects: BTreeSet<String>,
     /// The output plugins in use that the installed PostgreSQL does not allow.

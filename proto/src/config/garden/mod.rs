@@ -218,8 +218,8 @@ settings! {
         pid_namespace: bool = false,
         /// Exit with status 3 instead of 1 after a failed bootstrap, so that a service manager need not repeat a restore. The shipped unit sets it.
         bootstrap_exit_status: bool = false,
-        /// Seconds between this agent's runs of `doctor` for the metrics, while it is scraped. More than 180 counts as 180. 0 switches that off.
-        doctor_interval: u64 = 120,
+        /// Seconds between the runs of `doctor` for messages and metrics. All times of the messages follow from it. More than 180 counts as 180. 0 switches the runs off, and the messages with them.
+        doctor_interval: u64 = 60,
     }
 }
 

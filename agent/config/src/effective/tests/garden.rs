@@ -75,3 +75,57 @@ fn garden_variables_also_override_patroni_configuration() {
     let (config, _) = local.expect("loads").effective(&Map::new()).expect("valid");
     assert!(!config.garden.compact_etcd);
 }
+
+#[test]
+fn a_receiver_is_a_secret_and_a_mistaken_one_is_named() {
+    let file = "garden: {notify: {webhook: 'example.org/hush', heartbeat: \"https://example.org/hush\\n\", comand: hush}}";
+    let (config, notes) = effective(file, &[("GARDEN_NOTIFY_CHECK", "off")]);
+    assert_eq!(
+        config.notify.heartbeat,
+        Some(Secret::new("https://example.org/hush"))
+    );
+    assert!(config.notify.webhook.is_none() && !config.notify.check);
+    assert!(
+        notes.contains("garden.notify.webhook: expected a URL"),
+        "{notes}"
+    );
+    let unknown = local(file, &[]).notes().join("\n");
+    assert!(unknown.contains("did you mean command?"), "{unknown}");
+    assert!(!format!("{notes}{unknown}{config:?}").contains("hush"));
+    assert!(
+        effective("garden: {notify: 'https://example.org'}", &[])
+            .1
+            .contains("garden.notify: expected a mapping")
+    );
+}
+
+#[test]
+fn no_receiver_comes_from_etcd() {
+    let dynamic = serde_json::json!({"garden": {"notify": {"command": "id"}}});
+    let dynamic = dynamic.as_object().expect("an object");
+    assert_eq!(
+        local("", &[])
+            .effective(dynamic)
+            .expect("valid")
+            .0
+            .notify
+            .command,
+        None
+    );
+    assert_eq!(crate::dynamic::problems(dynamic).len(), 1);
+}
+
+#[test]
+fn proxies_are_a_list_or_a_text() {
+    let (listed, _) = effective("garden: {proxies: ['a:5000', '[::1]:6432']}", &[]);
+    let (config, notes) = effective("", &[("GARDEN_PROXIES", "a:5000, [::1]:6432")]);
+    assert_eq!(
+        (config.proxies.len(), config.proxies, notes.as_str()),
+        (2, listed.proxies, "")
+    );
+    assert!(
+        effective("garden: {proxies: haproxy}", &[])
+            .1
+            .contains("expected addresses as host:port")
+    );
+}

@@ -5,6 +5,7 @@ use super::{
     Finding, Patient, certificates, exposure, logins, machines, members, moving, preflight,
     records, replication, sites, store, successors,
 };
+use garden_report::diagnosis::Sight;
 
 /// A check examines the collected facts and adds findings.
 type Check = fn(&Patient<'_>, &mut Notes);
@@ -19,6 +20,7 @@ const CHECKS: &[Check] = &[
     records::procedure,
     members::leader,
     members::lease,
+    super::client_path::check,
     super::agents::check,
     machines::health,
     machines::stalls,
@@ -49,14 +51,19 @@ const CHECKS: &[Check] = &[
     exposure::shared_credentials,
     certificates::check,
     super::poolers::check,
+    super::notifications::check,
 ];
 
 /// The findings of all checks.
 pub fn all(patient: &Patient<'_>) -> Vec<Finding> {
     let mut notes = Notes::default();
-    let checks: &[Check] = match crate::procedure::outage(patient.cluster) {
-        Some(_) => &[store::etcd, records::procedure],
-        None => CHECKS,
+    let checks: &[Check] = match patient.sight() {
+        Sight::LockedOut => {
+            certificates::explain_lockout(&patient.certificates, &mut notes);
+            return notes.into_findings();
+        }
+        Sight::Parked => &[store::etcd, records::procedure],
+        Sight::Whole | Sight::WithoutEtcd => CHECKS,
     };
     for check in checks {
         check(patient, &mut notes);

@@ -1,10 +1,13 @@
 //! No check passes without the data of those of whom it speaks.
 
-use super::super::{Agent, Documents, Finding, Level, Patient, Store};
+use super::super::{Agent, Documents, Finding, Level, Part, Patient, Store};
 use crate::access::cluster::Cluster;
 use garden_client::etcd::{EtcdClient, EtcdMember, EtcdStatus};
 use garden_config::EtcdConfig;
+use garden_report::diagnosis::Check;
 use garden_report::findings::Reply;
+use garden_report::notify::Voice;
+use garden_report::rest::host::{Disk, Host, Login, Proxy};
 use garden_report::rest::live::SILENT;
 use garden_report::rest::profile::Profile;
 use garden_report::rest::{MemberReport, records};
@@ -68,6 +71,14 @@ fn agent(trouble: Option<&str>) -> Agent {
         checks_wraparound: true,
         poolers: json!([]),
         unreachable: Some([].into()),
+        host: Part::Sent(Host {
+            disks: Some(Vec::new()),
+            ..Host::default()
+        }),
+        voice: Part::Sent(Voice {
+            is_watched: true,
+            ..Voice::default()
+        }),
         ..Documents::default()
     }))
 }
@@ -106,7 +117,7 @@ fn passed(patient: &Patient<'_>) -> BTreeSet<&'static str> {
     let findings = super::all(patient).into_iter();
     findings
         .filter(|finding| finding.level == Level::Ok)
-        .map(|finding| finding.check)
+        .map(|finding| finding.check.name())
         .collect()
 }
 
@@ -123,7 +134,11 @@ async fn every_check_passes_on_the_healthy_cluster() {
         findings.iter().all(|finding| finding.level == Level::Ok),
         "{findings:#?}"
     );
-    assert!(findings.iter().any(|finding| finding.check == "poolers"));
+    assert!(
+        findings
+            .iter()
+            .any(|finding| finding.check == Check::Poolers)
+    );
 }
 
 #[tokio::test]
@@ -159,7 +174,7 @@ async fn an_agent_that_responds_only_to_the_later_request_is_reported() {
     entry.record.state = Some(SILENT.into());
     let findings = super::all(&patient(&cluster));
     let warns = |finding: &Finding| {
-        finding.level == Level::Warn && finding.text.starts_with("the agent of b did not")
+        finding.level == Level::Warn && finding.fact.starts_with("the agent of b did not")
     };
     assert!(findings.iter().any(warns), "{findings:#?}");
 }
@@ -195,7 +210,96 @@ async fn a_warning_about_one_member_does_not_hide_that_another_has_refused_the_c
         }
     }
     let mut findings = super::all(&patient);
-    findings.retain(|finding| finding.check == "prerequisites");
+    findings.retain(|finding| finding.check == Check::Prerequisites);
     let levels = Vec::from_iter(findings.iter().map(|finding| finding.level));
     assert_eq!(levels, [Level::Warn, Level::Unchecked]);
+}
+
+/// The diagnosis of the cluster whose agents have reported these hosts.
+fn with_hosts(cluster: &Cluster, hosts: [Host; 3]) -> garden_report::diagnosis::Diagnosis {
+    let mut patient = patient(cluster);
+    for (agent, host) in patient.agents.values_mut().zip(hosts) {
+        if let Agent::Answers(documents) = agent {
+            documents.host = Part::Sent(host);
+        }
+    }
+    patient.diagnosis()
+}
+
+fn levels(findings: &[Finding], check: Check) -> Vec<Level> {
+    findings
+        .iter()
+        .filter(|one| one.check == check)
+        .map(|one| one.level)
+        .collect()
+}
+
+#[tokio::test]
+async fn the_client_path_fails_only_when_no_proxy_of_a_kind_works() {
+    let diagnosis = |stopped: &[&str]| {
+        let login = |proxy, address: String| Login {
+            proxy,
+            error: stopped
+                .contains(&address.as_str())
+                .then(|| "refused".into()),
+            address,
+        };
+        let host = |name| Host {
+            logins: vec![
+                login(Proxy::Haproxy, format!("{name}:5000")),
+                login(Proxy::Pgbouncer, format!("{name}:6432")),
+            ],
+            disks: Some(Vec::new()),
+            ..Host::default()
+        };
+        let found = with_hosts(&cluster(), MEMBERS.map(host));
+        (levels(&found.findings, Check::ClientPath), found.serves)
+    };
+    assert_eq!(diagnosis(&[]), (vec![Level::Ok], true));
+    assert_eq!(
+        diagnosis(&["a:5000", "b:5000"]),
+        (vec![Level::Warn; 2], true)
+    );
+    assert_eq!(
+        diagnosis(&["a:6432", "b:6432", "c:6432"]),
+        (vec![Level::Fail; 3], false)
+    );
+}
+
+#[tokio::test]
+async fn free_space_is_judged_by_share_and_by_size() {
+    for (free, total, level) in [
+        (500_u64, 6_000, Level::Warn),
+        (700, 6_000, Level::Ok),
+        (100_000, 4_000_000, Level::Ok),
+        (10, 6_000, Level::Fail),
+        (0, 0, Level::Ok),
+    ] {
+        let disk = Disk {
+            path: "/data".into(),
+            free: free << 20,
+            total: total << 20,
+        };
+        let hosts = [vec![], vec![disk], vec![]].map(|disks| Host {
+            disks: Some(disks),
+            ..Host::default()
+        });
+        assert_eq!(
+            levels(&with_hosts(&cluster(), hosts).findings, Check::Machines),
+            [level],
+            "{free} of {total} MB"
+        );
+    }
+}
+
+#[tokio::test]
+async fn without_keys_nothing_is_said_about_them() {
+    let mut cluster = cluster();
+    cluster.view.initialize = None;
+    cluster.view.config = proto::dcs::ConfigRecord::Absent;
+    cluster.etcd_away = Some("timeout".into());
+    let findings = super::all(&patient(&cluster));
+    for check in [Check::Identifier, Check::Dynamic, Check::Commits] {
+        assert_eq!(levels(&findings, check), [Level::Unchecked], "{check:?}");
+    }
 }

@@ -8,6 +8,7 @@ mod asynchronous;
 
 use super::Patient;
 use super::notes::{Concern, Notes};
+use garden_report::diagnosis::Check;
 use garden_report::overview::problems;
 use garden_report::rest::preflight::Topic;
 use proto::config::SyncMode;
@@ -17,40 +18,36 @@ use proto::wal::megabytes;
 
 /// Whether the standbys receive WAL, and how far they are behind.
 pub fn streams(patient: &Patient<'_>, notes: &mut Notes) {
-    const CHECK: &str = "replication";
+    const CHECK: Check = Check::Replication;
     let cluster = patient.cluster;
     let reports = patient.reports();
     for (name, report) in reports.members {
-        if let Some(trouble) = problems::replay_paused(report) {
-            notes.warn(CHECK, format!("{name}: {trouble}"));
-        }
+        notes.extend(problems::replay_paused(report).map(|problem| problem.of(name)));
     }
     if cluster.leader().is_none() {
-        return notes.add(
+        notes.add(
             CHECK,
             Concern::Unchecked,
             "there is no leader to stream from",
         );
+        return;
     }
     standby_leader(patient, notes, CHECK);
-    for problem in problems::foreign_senders(&patient.facts()) {
-        notes.fail(CHECK, problem.text);
-    }
+    notes.keep(problems::foreign_senders(&patient.facts()));
     let written = cluster.view.status.optime.unwrap_or_default();
     for (name, record) in cluster.standbys().filter(|(_, record)| record.is_running()) {
-        match record.replication_state.as_deref() {
-            Some("streaming") => {}
-            Some(state) => notes.warn(
-                CHECK,
-                format!("{name} does not stream from the leader ({state}): `gardenctl explain {name}` says why"),
-            ),
-            None => notes.warn(
-                CHECK,
-                match not_streaming(patient, name) {
-                    Some(why) => format!("{name} receives no WAL: {why}"),
-                    None => format!("{name} receives no WAL: `gardenctl explain {name}` says why"),
-                },
-            ),
+        let trouble = match record.replication_state.as_deref() {
+            Some("streaming") => None,
+            Some(state) => Some(format!(
+                "{name} does not stream from the leader ({state}): `gardenctl explain {name}` says why"
+            )),
+            None => Some(match not_streaming(patient, name) {
+                Some(why) => format!("{name} receives no WAL: {why}"),
+                None => format!("{name} receives no WAL: `gardenctl explain {name}` says why"),
+            }),
+        };
+        if let Some(text) = trouble {
+            notes.warn(CHECK, text).of(name);
         }
         let lag = record
             .position()
@@ -62,7 +59,7 @@ pub fn streams(patient: &Patient<'_>, notes: &mut Notes) {
             notes.warn(
                 CHECK,
                 format!("{name} is {} MB behind the leader. If this lasts, check its disk and its network", megabytes(lag).max(1)),
-            );
+            ).of(name);
         }
     }
     notes.else_pass(
@@ -73,7 +70,7 @@ pub fn streams(patient: &Patient<'_>, notes: &mut Notes) {
 }
 
 /// Whether the leader of a standby cluster receives WAL.
-fn standby_leader(patient: &Patient<'_>, notes: &mut Notes, check: &'static str) {
+fn standby_leader(patient: &Patient<'_>, notes: &mut Notes, check: Check) {
     let cluster = patient.cluster;
     if let (Some(_), Some((name, record))) =
         (&cluster.config.standby_cluster, cluster.leader_member())
@@ -94,7 +91,9 @@ fn standby_leader(patient: &Patient<'_>, notes: &mut Notes, check: &'static str)
                     ),
                 );
             }
-            (_, Some(why)) => notes.warn(check, format!("the standby leader {name}: {why}")),
+            (_, Some(why)) => {
+                notes.warn(check, format!("the standby leader {name}: {why}"));
+            }
             (_, None) => {}
         }
     }
@@ -109,7 +108,7 @@ fn not_streaming(patient: &Patient<'_>, name: &MemberName) -> Option<String> {
 
 /// Checks synchronous replication: commits are not blocked, and `/sync` names the current leader and existing standbys.
 pub fn synchronous(patient: &Patient<'_>, notes: &mut Notes) {
-    const CHECK: &str = "synchronous commits";
+    const CHECK: Check = Check::Commits;
     let (view, config) = (&patient.cluster.view, &patient.cluster.config);
     if config.synchronous_mode == SyncMode::Off {
         return notes.pass(CHECK, patient.keys(), asynchronous::describe(config, view));
@@ -119,7 +118,7 @@ pub fn synchronous(patient: &Patient<'_>, notes: &mut Notes) {
     // In strict mode the leader keeps the name of its last standby, and the finding about the commits has the advice.
     let is_corrected = blocked.is_none();
     if let Some(problem) = blocked {
-        notes.fail(CHECK, problem.text);
+        notes.keep([problem]);
     } else if sync.standbys.is_empty() && defaults::is_single(config, view) {
         let text =
             "the cluster has one member; commits will wait for a standby once it has a second";
@@ -167,7 +166,7 @@ pub fn synchronous(patient: &Patient<'_>, notes: &mut Notes) {
 /// Reports a timeline in the WAL archive that no leader has created. Standbys avoid that timeline
 /// by setting `recovery_target_timeline` to a number.
 pub fn timeline_in_archive(patient: &Patient<'_>, notes: &mut Notes) {
-    const CHECK: &str = "WAL archive";
+    const CHECK: Check = Check::ArchivedWal;
     let mut reports = patient.reports().members.into_iter();
     let bound = reports.find_map(|(member, report)| Some((member, report.target_timeline?)));
     if let Some((member, timeline)) = bound {
@@ -193,7 +192,9 @@ pub fn timeline_in_archive(patient: &Patient<'_>, notes: &mut Notes) {
         }
         let problems = documents.problems.iter().flatten();
         for problem in problems.filter(|problem| problem.topic == Topic::Archive) {
-            notes.warn(CHECK, format!("{name}: {}", problem.text));
+            notes
+                .warn(CHECK, format!("{name}: {}", problem.text))
+                .of(name);
         }
     }
     // The check of the backups reports the cause.
@@ -210,17 +211,20 @@ pub fn timeline_in_archive(patient: &Patient<'_>, notes: &mut Notes) {
 
 /// Reports failures of WAL archiving, because unarchived WAL accumulates until the disk is full.
 pub fn archive(patient: &Patient<'_>, notes: &mut Notes) {
-    const CHECK: &str = "archive";
-    let reports = patient.reports();
+    const CHECK: Check = Check::Archive;
+    let (reports, hosts) = (patient.reports(), patient.hosts().members);
     let facts = patient.facts();
     for (name, report) in reports.members {
-        if let Some(trouble) = problems::archive(report).filter(|_| !facts.repository_fails(name)) {
-            notes.warn(CHECK, format!("{name}: {trouble}"));
-        }
+        let trouble = problems::archive(report).filter(|_| !facts.repository_fails(name));
+        let said = hosts.get(name).and_then(|host| host.archive_error.as_ref());
+        notes.extend(trouble.map(|mut problem| {
+            problem
+                .fact
+                .extend(said.map(|said| format!(": {}", said.trim_end_matches('.'))));
+            problem.of(name)
+        }));
     }
-    if let Some(gap) = problems::archive_gap(&facts) {
-        notes.fail(CHECK, gap.text);
-    }
+    notes.keep(problems::archive_gap(&facts));
     let idle = facts.leader().filter(|name| {
         facts
             .profiles

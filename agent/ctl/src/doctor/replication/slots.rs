@@ -3,6 +3,7 @@
 use super::super::Patient;
 use super::super::notes::Notes;
 use crate::access::cluster::Cluster;
+use garden_report::diagnosis::Check;
 use garden_report::overview::slots::{release, suspects};
 use garden_report::rest::member::Slot;
 use proto::core::judge::slots::Owner;
@@ -10,7 +11,7 @@ use proto::ids::MemberName;
 use proto::time::WallTime;
 use proto::wal::megabytes;
 
-const CHECK: &str = "replication slots";
+const CHECK: Check = Check::Slots;
 
 /// An inactive slot is reported if it retains more WAL than this, the default of `max_wal_size`.
 const SLOT_BYTES_MAX: u64 = 1 << 30;
@@ -60,8 +61,12 @@ fn consumers(patient: &Patient<'_>, notes: &mut Notes) {
     for (name, record) in view.status.logical_slots.iter().flatten() {
         let Some(ahead) = record.ahead else { continue };
         match ahead.found.map_or(0, |at| at.millis_until(now)) {
-            age if age < AHEAD_MS.0 => notes.fail(CHECK, ahead.text(name)),
-            age if age < AHEAD_MS.1 => notes.warn(CHECK, ahead.text(name)),
+            age if age < AHEAD_MS.0 => {
+                notes.fail(CHECK, ahead.text(name));
+            }
+            age if age < AHEAD_MS.1 => {
+                notes.warn(CHECK, ahead.text(name));
+            }
             _ => {}
         }
     }

@@ -7,19 +7,15 @@ mod timeline;
 
 use super::target_dir;
 use crate::postgres::context::PgContext;
-use crate::postgres::observe::waits;
+use crate::postgres::observe::{server_log, waits};
 use garden_client::disk;
 use garden_client::postgres::causes;
 use garden_config::value::shell_words;
 use proto::core::reason::{Cause, Diagnosis};
 use proto::wal::Timeline;
 use std::ffi::OsString;
-use std::io::{Read, Seek, SeekFrom};
 use std::path::Path;
 use std::time::SystemTime;
-
-/// How many bytes are read from the end of the log.
-const TAIL: u64 = 16 << 10;
 
 /// Why the server that `command` started at `began` has exited. `target` is its numeric `recovery_target_timeline`.
 pub(crate) async fn of_start(
@@ -61,22 +57,7 @@ pub(crate) async fn of_start(
 
 /// The last fatal message, if the server writes its log to a file (`logging_collector`).
 fn fatal(data_dir: &Path, began: SystemTime) -> Option<Diagnosis> {
-    // A line looks like "stderr log/postgresql.log"; see "Error Reporting and Logging" in PostgreSQL's manual.
-    let named = disk::read_small(&data_dir.join("current_logfiles")).ok()??;
-    let named = String::from_utf8_lossy(&named);
-    let path = named
-        .lines()
-        .find_map(|line| line.strip_prefix("stderr "))?;
-    let mut file = std::fs::File::open(data_dir.join(path)).ok()?;
-    let meta = file.metadata().ok()?;
-    if meta.modified().ok()? < began {
-        return None;
-    }
-    let from = meta.len().saturating_sub(TAIL);
-    file.seek(SeekFrom::Start(from)).ok()?;
-    let mut bytes = Vec::new();
-    file.take(TAIL).read_to_end(&mut bytes).ok()?;
-    last_fatal(&String::from_utf8_lossy(&bytes))
+    last_fatal(&server_log::tail(data_dir, began)?)
 }
 
 fn last_fatal(log: &str) -> Option<Diagnosis> {

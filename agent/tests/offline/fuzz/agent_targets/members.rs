@@ -45,7 +45,7 @@ pub fn status(input: &[u8]) -> Seen {
         status: hyper::StatusCode::OK,
         headers: hyper::HeaderMap::new(),
         body: body.to_owned().into(),
-        certificate_until: None,
+        validity: None,
     };
     for (name, value) in head.lines().filter_map(|line| line.split_once(": ")) {
         let name = hyper::header::HeaderName::from_bytes(name.as_bytes());

@@ -54,6 +54,8 @@ pub enum Action {
     CorrectError(MemberName),
     /// Gives these members their data directories back.
     MountDisks(Vec<MemberName>),
+    /// Frees space on the full disks of these members.
+    FreeSpace(Vec<MemberName>),
     /// `gardenctl restart` of the last leader, which only the pause keeps stopped.
     Restart(MemberName),
     /// `gardenctl restart` of a member that is still paused, although etcd has lost the configuration.
@@ -172,8 +174,11 @@ pub(super) fn advice_for_waiting_commits(facts: &Facts) -> String {
 }
 
 fn for_waiting_commits(facts: &Facts) -> Vec<Step> {
+    let full = facts.full_disks();
     let actions = match shortage(facts) {
         None => Vec::new(),
+        // The same data fills the leader's disk, so commits without a standby would not last.
+        Some(_) if !full.is_empty() => vec![Action::FreeSpace(full)],
         Some((why, _)) if facts.etcd != EtcdState::Available => {
             vec![Action::RepairStandby(why), Action::RepairEtcd]
         }

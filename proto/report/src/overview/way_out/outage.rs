@@ -10,6 +10,10 @@ use proto::ids::MemberName;
 use proto::wal::Timeline;
 
 pub(super) fn steps(facts: &Facts) -> Vec<Step> {
+    // An etcd on the same disks has stopped for the same reason.
+    if facts.are_all_disks_full() {
+        return vec![Step::before_election(Action::FreeSpace(facts.full_disks()))];
+    }
     if facts.etcd != EtcdState::Available {
         return vec![Step::before_election(Action::RepairEtcd)];
     }

@@ -177,7 +177,7 @@ fn nothing_advises_to_resume_a_cluster_that_moves_out_of_the_v2_store() {
         for text in [
             verdict::no_leader_line(&facts),
             Overview::of(&facts).verdict(),
-            problems::pause(&facts).expect("a pause").text,
+            problems::pause(&facts).expect("a pause").text(),
             advice(&facts, Goal::EndOfPause),
         ] {
             assert!(!text.contains("gardenctl resume"), "{text}");
@@ -210,7 +210,7 @@ fn every_tool_names_the_same_candidate() {
         without_leader(&json!({"members/c": null, "config": synchronous, "sync": listing("c")}));
     let wanted = "Start a or c again. If that is impossible, run `gardenctl failover demo --candidate b`. \
         Acknowledged commits may be lost";
-    let note = problems::notes(&facts).remove(0).text;
+    let note = problems::notes(&facts).remove(0).text();
     for text in [note, verdict::no_leader_line(&facts)] {
         assert!(text.ends_with(wanted), "{text}");
     }
@@ -256,4 +256,37 @@ fn a_member_that_has_returned_empty_is_not_called_lost() {
     assert_eq!(actions(&cluster(&changes)), wanted);
     changes["members/b"] = Value::Null;
     assert_eq!(actions(&cluster(&changes)), [mount, Action::BeginAgain]);
+}
+
+#[test]
+fn full_disks_come_first_and_get_no_advice_that_cannot_help() {
+    let strict = json!({"synchronous_mode": true, "synchronous_mode_strict": true});
+    let mut facts = cluster(&json!({"config": strict, "sync": listing("b"),
+        "members/b": {"replication_state": null}, "members/c": {"replication_state": null}}));
+    for name in ["a", "b", "c"] {
+        let entry = facts.view.members.get_mut(&MemberName::from(name));
+        entry.expect("a member").record.trouble = Some(Trouble::DiskFull);
+        let report = json!({"rule": "following", "reason": "not streaming", "advice": "Run `gardenctl reinit demo b`"});
+        facts
+            .reports
+            .insert(name.into(), Ok(MemberReport::parse(&report)));
+    }
+    let overview = Overview::of(&facts);
+    let texts = Vec::from_iter(overview.problems.iter().map(|problem| problem.text()));
+    assert!(texts[0].contains("is full"), "{texts:#?}");
+    assert!(
+        overview
+            .problems
+            .iter()
+            .all(|problem| problem.command().is_none()),
+        "{texts:#?}"
+    );
+    assert!(matches!(actions(&facts)[..], [Action::FreeSpace(_)]));
+}
+
+#[test]
+fn commits_are_not_called_asynchronous_if_the_configuration_was_not_read() {
+    let mut facts = without_leader(&json!({}));
+    (facts.etcd, facts.view.config) = (EtcdState::Unavailable, proto::dcs::ConfigRecord::Absent);
+    assert!(advice(&facts, Goal::Writes).ends_with("not known whether commits were synchronous"));
 }

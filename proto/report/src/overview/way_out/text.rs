@@ -103,6 +103,10 @@ impl Step {
                 "mount the disk with the data, because the data directory of {} is empty",
                 joined(names, " and ")
             ),
+            Action::FreeSpace(names) => format!(
+                "enlarge the full disk of {}, or remove other files from it, but nothing in pg_wal",
+                joined(names, " and ")
+            ),
             Action::Restart(name) => format!(
                 "run {command}, because {name} has led last, and is not started in pause"
             ),
@@ -151,6 +155,9 @@ impl Step {
     fn outcome(&self, facts: &Facts) -> Option<String> {
         let loss = match self.may_lose {
             MayLose::Nothing => "No commit is lost",
+            MayLose::Asynchronous if facts.are_keys_unknown() => {
+                "It is not known whether commits were synchronous"
+            }
             MayLose::Asynchronous if facts.config.is_synchronous() => {
                 "No synchronous commit is lost"
             }

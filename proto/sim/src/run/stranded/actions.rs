@@ -20,7 +20,7 @@ const OF_A_MEMBER: &[Kind] = &[
     Isolate, CutAfterWrite, CutEtcd, CutAgents, CutPg, FlapPg,
 ];
 
-/// The counters of the steps that schedules reach. No simulated member reports a wrong password or setting, or loses its disk while
+/// The counters of the steps that schedules reach. No simulated member reports a wrong password or setting or a full disk, or loses its disk while
 /// there is no primary.
 pub const STEPS: &[&str] = &[
     "advice: wait",
@@ -51,6 +51,7 @@ pub(super) fn name(action: &Action) -> &'static str {
         Action::StartAnyMember => "advice: start any member",
         Action::CorrectError(_) => "advice: correct an error",
         Action::MountDisks(_) => "advice: mount a disk",
+        Action::FreeSpace(_) => "advice: free space",
         Action::Restart(_) | Action::StartServer(_) => "advice: restart",
         Action::Resume => "advice: resume",
         Action::Failover { .. } => "advice: fail over",
@@ -96,7 +97,7 @@ impl Shift<'_> {
             Action::StartAgent(name) | Action::Reconnect(name) | Action::CorrectError(name) => {
                 vec![machine(name)]
             }
-            Action::StartMembers(names) | Action::MountDisks(names) => {
+            Action::StartMembers(names) | Action::MountDisks(names) | Action::FreeSpace(names) => {
                 names.iter().map(machine).collect()
             }
             Action::StartLastLeader => Vec::from_iter(world.checks.last_primary()),
@@ -133,6 +134,7 @@ impl Shift<'_> {
             | Action::StartMembers(_)
             | Action::StartLastLeader
             | Action::CorrectError(_)
+            | Action::FreeSpace(_)
             | Action::MountDisks(_) => self.repair_some(&step.action),
             Action::StartAnyMember | Action::RepairStandby(_) => {
                 let members = self.concerned(&step.action);
