@@ -267,7 +267,7 @@ step_publish() {
         systemctl enable --now --quiet "${timers[@]##*/}"
         say "installed the timers ${timers[*]##*/}"
     else
-        say "systemd is not available: schedule 'scripts/watch backup-files due' and 'scripts/watch' hourly another way"
+        say "systemd is not available: schedule 'scripts/watch backup-files due' and 'scripts/watch' hourly, and 'scripts/watch --quick' every three minutes, another way"
     fi
     start_other_services
     # On a busy server, so many starts can cost the cluster its primary.
@@ -290,8 +290,10 @@ close() {
 }
 
 warnings() {
+    local unreported='a failed backup or a lost node'
+    [ -z "$(setting ALERT_WEBHOOK)" ] || unreported='a stopped gateway or service'
     [ -n "$(setting ALERT_EMAIL)$(setting HEARTBEAT_URL)" ] ||
-        echo "warning: a failed backup or a lost node is reported to no one: set ALERT_EMAIL or HEARTBEAT_URL (docs/gardenos/recover.md)"
+        echo "warning: $unreported is reported to no one: set ALERT_EMAIL or HEARTBEAT_URL (docs/gardenos/recover.md)"
 }
 
 # Prints the stack's addresses for the operator.

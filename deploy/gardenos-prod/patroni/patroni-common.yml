@@ -5,7 +5,8 @@
 #   20-node.yml        patroni-N-prod.yml: name and addresses
 #   30-parameters.yml  memory and connections, from scripts/compute-parameters
 #   35-backup.yml      the backups, and the database of pg_cron, from scripts/configure
-#   50-poolers.yml     PgBouncer, if its profile is selected, from scripts/configure
+#   50-poolers.yml     HAProxy, and PgBouncer if its profile is selected, from scripts/configure
+#   60-alerts.yml      the receivers of the agents' messages, from scripts/configure
 #   90-secrets.yml     passwords, from scripts/configure
 #
 # After a change, run scripts/configure and scripts/reload. `bootstrap` applies only when the cluster is created; later,

@@ -364,25 +364,3 @@ password_options="$safe_path -c log_statement=none -c log_min_duration_statement
 apply_passwords() {
     password_statements | docker exec -i -e "PGOPTIONS=$password_options ${2:-}" "$1" psql -U postgres -XAtq -v ON_ERROR_STOP=1 -d postgres -f -
 }
-
-# send_mail ADDRESS SUBJECT TEXT [COMMAND...]: sends with the SMTP_ settings. COMMAND runs the client in a container.
-send_mail() {
-    local to=$1 server from port message scheme=smtp transport=$'ssl\n'
-    server=$(setting SMTP_HOST)
-    [ -n "$server" ] || die "SMTP_HOST is empty: no mail can be sent"
-    from=$(setting SMTP_ADMIN_EMAIL)
-    [ -n "$from" ] || die "SMTP_ADMIN_EMAIL is empty: no mail can be sent without a sender"
-    port=$(setting SMTP_PORT | grep . || echo 587)
-    # Implicit TLS on port 465, otherwise STARTTLS if offered. A password is never sent without TLS.
-    if [ "$port" = 465 ]; then scheme=smtps transport=''; fi
-    if [ -n "$(setting SMTP_USER)" ]; then
-        [ "$port" = 465 ] || transport=$'ssl-reqd\n'
-        # Use a curl configuration, because all users can read command lines.
-        transport+=$(printf 'user = "%s:%s"' "$(setting SMTP_USER)" "$(setting SMTP_PASS)")
-    fi
-    message=$(printf 'From: %s <%s>\nTo: %s\nSubject: %s\nDate: %s\n\n%s\n' "$(setting SMTP_SENDER_NAME)" "$from" "$to" "$2" "$(date -R)" "$3" | sed 's/$/\r/')
-    # shellcheck disable=SC2016 # for the inner shell
-    printf '%s\n' "$transport" | "${@:4}" bash -c 'exec curl -sS --max-time 20 -K - --mail-from "$1" --mail-rcpt "$2" -T <(printf "%s\n" "$3") "$0"' \
-        "$scheme://$server:$port" "$from" "$to" "$message" || die "$server:$port did not accept a mail from $from to $to"
-    say "$server:$port accepted a mail from $from to $to"
-}

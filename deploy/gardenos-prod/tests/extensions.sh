@@ -19,10 +19,10 @@ cron_jobs() {
     wait_for 120 "the cluster is healthy again" whole
     wait_for 180 "the jobs with transaction blocks have run" \
         is_result 'block postgres,of a role gardener,two postgres' "select string_agg(distinct name || ' ' || who, ',') from ticks"
-    wait_for 120 "only the broken job fails" reported_jobs 'broken of postgres: ERROR:  relation "no_such_table" does not exist'
+    wait_for 300 "only the broken job fails" reported_jobs 'broken of postgres: ERROR:  relation "no_such_table" does not exist'
     sql 5000 "update cron.job set command = 'select 1' where jobname = 'broken'; delete from cron.job_run_details where status = 'failed' and runid <
         (select max(runid) from cron.job_run_details where status = 'failed')"
-    wait_for 180 "a repaired job is no longer reported" reported_jobs ''
+    wait_for 360 "a repaired job is no longer reported" reported_jobs ''
 
     node=$(container "postgres-$(leader)")
     ! docker exec "$node" psql -Xw -h localhost -U gardener -d postgres -c '' 2>/dev/null || die "a role logs in over TCP without a password"

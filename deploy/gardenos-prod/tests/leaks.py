@@ -131,5 +131,13 @@ class Leaks(unittest.TestCase):
         self.succeeds("git", "add", "-f", key)
         self.assertIn("git tracks secrets in my-garden", self.succeeds("deploy/kubernetes/prepare", "my-garden"))
 
+    def test_the_receivers_on_kubernetes_reach_the_members_in_a_secret(self):
+        hook = "https://example.org/only-for-this-test"
+        self.succeeds("deploy/kubernetes/prepare", "my-garden")
+        (self.clone / "my-garden/passwords/notify.yml").write_text(f"garden: {{notify: {{webhook: '{hook}'}}}}\n")
+        self.succeeds("deploy/kubernetes/prepare", "my-garden")
+        self.assertIn(hook, (self.clone / "my-garden/generated/secrets/postgres-config/notify.yml").read_text())
+        self.assertFalse([name for name in self.git_would_add() if name.endswith("notify.yml")])
+
 
 unittest.main(argv=sys.argv[:1])

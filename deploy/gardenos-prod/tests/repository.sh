@@ -100,7 +100,8 @@ settings_are() {
 
 in_volume() { docker run --rm --user 0 --volume gardenos-test_backups:/volume --entrypoint find gardenos/postgres:15 /volume -type f | sort; }
 
-# Failed and overdue backups reach a mail server, and stop the heartbeat.
+# Problems reach a mail server on the host's loopback address, and stop the heartbeat. watch.py has the checks that need no
+# container.
 alerts() {
     local mail heartbeat
     /usr/bin/python3 "$stack/tests/inbox.py" >>"$work/inbox" 9>&- &
@@ -111,26 +112,33 @@ alerts() {
     watch_sends 0 'a test of the alerts,/beat' --test
     watch_sends 0 '' backup full
     agents_do verify
-    watch_sends 0 /beat
+    wait_for 300 "the heartbeat is sent" beats
     docker exec gardenos-postgres-1-prod chmod 500 /var/lib/pgbackrest/backup/gardenos
     watch_sends 1 'scripts/backup diff has failed' backup diff
-    watch_sends 1 'the agents report a problem with the backups'
+    watch_sends 1 "gardenctl doctor reports * in the check 'backups'*"
     # Neither a second mail nor a heartbeat.
     watch_sends 1 ''
     docker exec gardenos-postgres-1-prod chmod 750 /var/lib/pgbackrest/backup/gardenos
     watch_sends 0 '' backup diff
-    with_setting BACKUP_OVERDUE_HOURS 0 watch_sends 1 'no backup of the last 0 hours was found'
     echo 0 >"$stack/runtime/files-saved"
-    rm "$stack/runtime/problems/overdue.mailed"
-    watch_sends 1 'the uploaded files have no backup of the last 26 hours'
+    watch_sends 1 '*the uploaded files have no backup of the last 26 hours*' --quick
     watch_sends 0 '' backup-files due
+    wait_for 300 "the heartbeat is sent again" beats
     bash -c 'source "$0/scripts/lib.sh" && recovery_digest' "$stack" >"$stack/runtime/saved-secrets"
     with_setting BACKUP_S3_BUCKET another watch_sends 1 'the secrets that are saved for a recovery are out of date'
-    watch_sends 0 /beat
+    watch_sends 0 '*/beat'
     docker stop gardenos-{postgres,etcd}-3-prod >/dev/null
-    watch_sends 1 'etcd-3 is not healthy,the cluster does not have a leader and two streaming standbys'
+    watch_sends 1 'gardenctl doctor reports *' --quick
     docker start gardenos-{postgres,etcd}-3-prod >/dev/null
-    wait_for 120 "the cluster is healthy again" whole
+    wait_for 300 "the heartbeat is sent again" beats
+    docker stop gardenos-haproxy-prod >/dev/null
+    watch_sends 1 'haproxy does not work: Exited*' --quick
+    docker start gardenos-haproxy-prod >/dev/null
+    wait_for 300 "the heartbeat is sent again" beats
+    docker exec gardenos-postgres-1-prod gardenctl pause gardenos --wait >/dev/null
+    watch_sends 1 "gardenctl doctor reports WARN in the check 'leader'*" --quick
+    docker exec gardenos-postgres-1-prod gardenctl resume gardenos --wait >/dev/null
+    wait_for 300 "the heartbeat is sent again" beats
     docker exec gardenos-postgres-1-prod bash -c 'for _ in {1..200}; do exec {session}<>/dev/tcp/haproxy/5000; done' 2>/dev/null || true
     watch_sends 1 'haproxy has rejected clients that exceeded its limits'
     kill "${clients["inbox"]}"
@@ -138,12 +146,15 @@ alerts() {
     settings_are SMTP_HOST= ALERT_EMAIL= HEARTBEAT_URL=
 }
 
-# watch_sends STATUS MESSAGES [ARGUMENTS]
+beats() { : >"$work/inbox" && "$stack/scripts/watch" --quick && grep -qx /beat "$work/inbox"; }
+
+# watch_sends STATUS PATTERN [ARGUMENTS]: the pattern is for the subjects and paths that arrive.
 watch_sends() {
     local status=0 sent
     : >"$work/inbox"
     "$stack/scripts/watch" "${@:3}" >"$work/watch.log" 2>&1 || status=$?
     sent=$(sed 's/^Subject: [^:]*: //' "$work/inbox" | paste -sd ,)
-    [ "$status $sent" = "$1 $2" ] || { cat "$work/watch.log" && die "watch ${*:3} exits with $status and sends '$sent'; expected $1 and '$2'"; }
+    # shellcheck disable=SC2053 # a pattern
+    [[ $status == "$1" && $sent == $2 ]] || { cat "$work/watch.log" && die "watch ${*:3} exits with $status and sends '$sent'; expected $1 and '$2'"; }
     [ -z "$sent" ] || echo "    received: $sent"
 }

@@ -44,6 +44,7 @@ mistakes_checks() {
     refused SUPABASE_SECRET_KEY "$(secret SUPABASE_PUBLISHABLE_KEY)"
     refused DISABLE_SIGNUP yes
     refused ALERT_EMAIL owner@example.org
+    refused ALERT_WEBHOOK ntfy.example.org/garden
     refused BACKUP_S3_PATH gardenos/
     refused BACKUP_OVERDUE_HOURS 1d
     refused BACKUP_SCHEDULE_FULL 'sun 25:00'

@@ -40,6 +40,8 @@ spec:
         - {name: PATRONI_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
         - {name: PATRONI_RESTAPI_CONNECT_ADDRESS, value: "$(PATRONI_NAME):8008"}
         - {name: PATRONI_POSTGRESQL_CONNECT_ADDRESS, value: "$(PATRONI_NAME):5432"}
+        # Each member checks the HAProxy of its own node.
+        - {name: GARDEN_PROXIES, value: "haproxy:5000"}
         # Only rollouts and evictions use the readiness. HAProxy asks the agents itself.
         readinessProbe: {httpGet: {scheme: HTTPS, path: /readiness, port: 8008}, periodSeconds: 2, timeoutSeconds: 3}
         livenessProbe: {httpGet: {scheme: HTTPS, path: /liveness, port: 8008}, timeoutSeconds: 5, failureThreshold: 12}

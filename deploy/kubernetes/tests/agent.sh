@@ -67,6 +67,8 @@ add_application() {
     typed "kubectl create namespace shop; $(block $agent_page '3. Connect')"
 }
 
+has_client_path() { [[ $(kubectl exec postgres-1 -- gardenctl doctor --format tsv) == *$'client path\tOK'* ]]; }
+
 start_as_the_page_says() {
     typed "$(block $agent_page '2. Start')"
     await 120 "the cluster is whole" is_whole
@@ -98,6 +100,7 @@ agent_start() {
     start_as_the_page_says
     typed "$(block $agent_page '2. Start' 2)"
     grep -E '^[|] (WARN|SKIP)' "$work/typed" | tr -s ' ' || true
+    await 150 "the members log in through HAProxy" has_client_path
     on admin deploy/kubernetes/prepare my-garden >/dev/null
     ! on admin kubectl diff -k my-garden | grep . || die "a second run changes the manifests"
     [ -z "$(kubectl get secret first-start --ignore-not-found)" ] || die "a second database is still permitted"

@@ -99,6 +99,7 @@ gardenos_empty() {
     await 120 "the stack is whole" is_whole
     ! has_restarts || die "a container has been restarted"
     echo "    three copies of Auth have migrated a new database without a restart"
+    await 150 "the members log in through HAProxy" has_client_path
     on admin $prepare >/dev/null
     ! on admin kubectl diff -k deploy/gardenos-prod/runtime/kubernetes | grep '^[+-]' || die "a second run changes the manifests"
     [ "$(kubectl get networkpolicy gateway -o 'jsonpath={.spec.ingress[*].from[0].ipBlock.cidr}')" = 10.40.0.30/32 ] || die "the gateway does not admit the balancer"
