@@ -74,6 +74,10 @@ class Variables(unittest.TestCase):
     def test_a_rest_api_without_a_password(self):
         self.assertEqual(made(restapi_username="admin", restapi_password="", restapi_listen=":1"), {"restapi": {"listen": ":1"}})
 
+    def test_receivers_and_proxies(self):
+        file = made(garden_notify_webhook="https://example.org/a", garden_notify_command="", garden_notify_check=False, garden_proxies=["a:5000"])
+        self.assertEqual(file, {"garden": {"notify": {"webhook": "https://example.org/a", "check": False}, "proxies": ["a:5000"]}})
+
     def test_unknown_variables(self):
         given = {"patroni_scop": 1, "patroni_scope": 1, "patroni_install_from_pip": 1, "patroni_haproxy_servers": []}
         self.assertEqual(patroni_yml.unknown(given, SCHEMA), ["patroni_scop"])

@@ -48,3 +48,10 @@ patroni_haproxy_replica_listen_port: 5001
 patroni_haproxy_stats_listen_port: 7000
 # Options for the checks of the agents, such as check-ssl verify required ca-file FILE for a REST API with TLS.
 patroni_haproxy_server_options: ""
+# The addresses through which each member checks that clients reach the primary.
+patroni_garden_proxies: "{{ garden_agent_haproxies }}"
+
+# The receivers of the agents' messages. The addresses are secrets.
+patroni_garden_notify_webhook: ""
+patroni_garden_notify_command: ""
+patroni_garden_notify_heartbeat: ""

@@ -14,6 +14,15 @@ garden_agent_members: >-
   {%- endfor -%}
   {{ found }}
 garden_agent_list_of_members: "{{ garden_agent_members.items() | map('join', '=') | join(',') }}"
+# The port for writes of each HAProxy that the role installs. hostvars lacks the role's defaults.
+garden_agent_haproxies: >-
+  {%- set found = [] -%}
+  {%- for host, address in garden_agent_members.items()
+      if hostvars[host].patroni_install_haproxy | default(patroni_install_haproxy) | bool -%}
+  {%- set port = hostvars[host].patroni_haproxy_leader_listen_port | default(patroni_haproxy_leader_listen_port) -%}
+  {%- set _ = found.append(address ~ ':' ~ port) -%}
+  {%- endfor -%}
+  {{ found }}
 garden_agent_first_host: "{{ garden_agent_members.keys() | select('in', ansible_play_hosts) | first }}"
 
 # Debian 13 lacks PostgreSQL 15. A host that has it anyway, for example after an upgrade from Debian 12, keeps it.
