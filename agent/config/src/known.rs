@@ -47,8 +47,10 @@ pub(super) fn unknown_keys(doc: &Map<String, Value>, origins: &Origins) -> Vec<S
         "garden.notify",
     ] {
         let known = keys::of(if section == "etcd" { "etcd3" } else { section });
-        let path: Vec<&str> = section.split('.').collect();
-        let Some(map) = super::dynamic::at(doc, &path).and_then(Value::as_object) else {
+        let Some(map) = section
+            .split('.')
+            .try_fold(doc, |map, key| map.get(key)?.as_object())
+        else {
             continue;
         };
         for key in map.keys().filter(|key| !known.contains(&key.as_str())) {

@@ -22,6 +22,9 @@ pub const BACKUP_TOKEN_FILE: &str = "backup_token.json";
 /// The file that exists while another cluster writes to the member's repository.
 pub const BACKUP_READER_FILE: &str = "backup_reader";
 
+/// Contains the name of the last file that could not be archived and, in the next line, the error.
+pub const ARCHIVE_ERROR_FILE: &str = "archive_error";
+
 /// The directory with the files that a member's next clone must have instead of the leader's.
 pub const OWN_FILES: &str = "own_files";
 

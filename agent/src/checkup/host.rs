@@ -15,9 +15,13 @@ use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// Tries all at once, within two seconds.
+/// How long a login may take on a busy host. `doctor` waits for five seconds.
+const LIMIT: Duration = Duration::from_secs(4);
+
+/// Tries all at once.
 pub(crate) async fn examine(config: &AgentConfig, published: &Published) -> Host {
     let mut logins = JoinSet::new();
     for (address, (proxy, user)) in proxies(config, &published.settings.cluster) {
@@ -55,7 +59,7 @@ const SERVES: &str = "NOT pg_catalog.pg_is_in_recovery() \
 
 /// What a client would meet at this address.
 async fn obstacle(route: Route<'_>, address: &str) -> Result<Option<String>, ConnectError> {
-    if route.holds(address, SERVES).await? {
+    if route.holds(address, SERVES, LIMIT).await? {
         return Ok(None);
     }
     Ok(Some(String::from(match route.probe(address).await? {

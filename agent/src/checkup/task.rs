@@ -3,12 +3,13 @@
 use super::state::Run;
 use super::{Handle, INTERVAL_MAX, RUN_LIMIT, agents, child, deliver, times};
 use crate::clock;
+use crate::lease::Etcd;
 use crate::lease::peers::Peers;
 use crate::log::Pauses;
-use crate::rest::Store;
 use garden_config::{AgentConfig, Loader};
 use garden_ctl::unattended::Unattended;
 use garden_report::diagnosis::{Check, Diagnosis, Level};
+use garden_report::events::Log;
 use garden_report::notify::{Receiver, Times, Voice, pulse, speaker};
 use garden_report::rest::Published;
 use proto::time::MonoTime;
@@ -46,7 +47,7 @@ struct Task {
     config: watch::Receiver<Arc<AgentConfig>>,
     published: watch::Receiver<Arc<Published>>,
     peers: Peers,
-    etcd: Arc<dyn Store>,
+    etcd: Etcd,
     /// When the last run has begun, or else the agent: its first moments are not worth a diagnosis.
     began: MonoTime,
     last_heartbeat: Option<MonoTime>,
@@ -61,7 +62,7 @@ pub fn spawn(
     config: watch::Receiver<Arc<AgentConfig>>,
     published: watch::Receiver<Arc<Published>>,
     peers: Peers,
-    etcd: Arc<dyn Store>,
+    etcd: Etcd,
 ) -> Handle {
     let handle = Handle::default();
     handle.state().runs = true;
@@ -220,7 +221,8 @@ impl Task {
     }
 
     async fn tell(&self, config: &AgentConfig, diagnosis: &Diagnosis, times: Times) {
-        let (now, log) = (clock::now(), self.etcd.events());
+        let now = clock::now();
+        let log = Log::read(&self.etcd.last_watched());
         let message = {
             let mut state = self.handle.state();
             if deliver::receivers(config)

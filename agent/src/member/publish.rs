@@ -37,7 +37,7 @@ impl Member {
                 self.config.subscribe(),
                 self.published.subscribe(),
                 self.peers.clone(),
-                Arc::new(self.etcd.clone()),
+                self.etcd.clone(),
             ),
         }
     }

@@ -308,7 +308,6 @@ struct Channels {
 fn assemble(parts: Parts) -> (Member, Channels) {
     let (config, settings) = (parts.first.config, parts.first.settings);
     let journal = Journal::open(&config.postgresql.data_dir, settings.me.as_str());
-    let watchdog = crate::watchdog::Watchdog::new(config.watchdog.clone());
     let (cluster, cluster_reader) = watch::channel(Arc::new(settings.cluster.clone()));
     let started_with = Arc::new(config);
     let (config, config_reader) = watch::channel(Arc::clone(&started_with));
@@ -317,8 +316,8 @@ fn assemble(parts: Parts) -> (Member, Channels) {
     postgres.limit_restore_command();
     postgres.has_settings(settings.conf_generation);
     let settings = Arc::new(settings);
-    let unknown = Published::starting(Arc::clone(&settings), clock::now());
-    let (published, _) = watch::channel(Arc::new(unknown));
+    let unknown = Arc::new(Published::starting(Arc::clone(&settings), clock::now()));
+    let published = watch::Sender::new(unknown);
     let (requests, rest_events) = mpsc::channel(REQUESTS_MAX);
     let (done, done_events) = mpsc::channel(DONE_MAX);
     let member = Member {
@@ -338,7 +337,7 @@ fn assemble(parts: Parts) -> (Member, Channels) {
         guardian: parts.guardian,
         postgres,
         peers: parts.peers,
-        watchdog,
+        watchdog: crate::watchdog::Watchdog::new(started_with.watchdog.clone()),
         rest: None,
         journal,
         published,

@@ -56,12 +56,17 @@ impl Route<'_> {
 
     /// Whether a new connection to this address reaches a primary.
     pub async fn probe(self, address: &str) -> Result<bool, ConnectError> {
-        self.holds(address, "NOT pg_catalog.pg_is_in_recovery()")
+        self.holds(address, "NOT pg_catalog.pg_is_in_recovery()", PROBE_LIMIT)
             .await
     }
 
     /// Whether this condition is true in a new connection to this address.
-    pub async fn holds(self, address: &str, condition: &str) -> Result<bool, ConnectError> {
+    pub async fn holds(
+        self,
+        address: &str,
+        condition: &str,
+        limit: Duration,
+    ) -> Result<bool, ConnectError> {
         let address =
             host_and_port(address).ok_or_else(|| ConnectError::NoAddress(address.into()))?;
         let query = async {
@@ -73,8 +78,7 @@ impl Route<'_> {
                 .iter()
                 .any(|row| matches!(row, SimpleQueryMessage::Row(row) if row.get(0) == Some("t"))))
         };
-        let silent =
-            || ConnectError::Silent(format!("no response within {} s", PROBE_LIMIT.as_secs()));
-        timeout(PROBE_LIMIT, query).await.map_err(|_| silent())?
+        let silent = || ConnectError::Silent(format!("no response within {} s", limit.as_secs()));
+        timeout(limit, query).await.map_err(|_| silent())?
     }
 }

@@ -1,6 +1,7 @@
 //! What the commands work with: the configuration, etcd, the agents and the poolers.
 
 pub mod backups;
+pub mod certificates;
 pub mod cluster;
 pub mod contacts;
 pub mod expired_keys;

@@ -213,9 +213,7 @@ impl Session {
     /// The error of a command that cannot read etcd. An expired certificate looks like an etcd that is down.
     async fn cause_of(&self, err: EtcdError) -> CtlError {
         let of = match err {
-            EtcdError::Unreachable { .. } => {
-                crate::doctor::certificates::expired(&self.config).await
-            }
+            EtcdError::Unreachable { .. } => super::certificates::expired(&self.config).await,
             _ => Vec::new(),
         };
         match of.is_empty() {

@@ -1,7 +1,7 @@
 //! The requests to the agents, and the look at the leader's lease.
 
-use super::certificates::Certificate;
 use super::{Agent, Documents, Part};
+use crate::access::certificates::Certificate;
 use crate::access::cluster::Cluster;
 use crate::access::requests::{ASK_LIMIT, Answers, no_report};
 use crate::access::session::{QUESTION_LIMIT, Session};

@@ -113,13 +113,11 @@ pub fn lease(patient: &Patient<'_>, notes: &mut Notes) {
             );
         }
         (Some(entry), Some(false)) => {
-            notes.fail(
-            CHECK,
-            format!(
-                "{} has not renewed the lease record during this check: see the log of its agent",
-                entry.record.owner
-            ),
-        );
+            let owner = &entry.record.owner;
+            let text = format!(
+                "{owner} has not renewed the lease record during this check: see the log of its agent"
+            );
+            notes.fail(CHECK, text);
         }
         _ if patroni || !cluster.config.native.record_lease => notes.pass(
             CHECK,
@@ -128,13 +126,11 @@ pub fn lease(patient: &Patient<'_>, notes: &mut Notes) {
         ),
         _ if cluster.leader().is_none() || cluster.etcd_away.is_some() => {}
         _ => {
-            notes.warn(
-            CHECK,
-            format!(
+            let text = format!(
                 "the leader does not hold the lease record yet, so a failover takes up to {ttl} s. If this lasts, see \
                  the log of its agent"
-            ),
-        );
+            );
+            notes.warn(CHECK, text);
         }
     }
     let record = cluster.view.record.as_ref();

@@ -8,7 +8,7 @@
 mod agents;
 mod asking;
 mod backups;
-pub mod certificates;
+mod certificates;
 mod checks;
 mod client_path;
 mod commits;
@@ -36,6 +36,7 @@ mod table;
 pub mod unattended;
 mod versions;
 
+use crate::access::certificates::{Certificate, of_this_host};
 use crate::access::cluster::Cluster;
 use crate::access::records::Records;
 use crate::access::session::Session;
@@ -43,7 +44,6 @@ use crate::args::{Doctor, Format, Group};
 use crate::error::{CtlError, CtlResult};
 use crate::output::table::Empty;
 use crate::{say, sayn};
-use certificates::Certificate;
 use garden_client::etcd::EtcdError;
 use garden_report::diagnosis::{Diagnosis, Finding, Level, Sight};
 use garden_report::findings::Replies;
@@ -296,15 +296,13 @@ async fn examine_running(session: &Session, cluster: &Cluster) -> CtlResult<Diag
         };
         (store, open)
     };
-    let ((agents, served), of_etcd, (store, open_etcd), record_renewed, backups) = tokio::join!(
+    let ((agents, served), mut certificates, (store, open_etcd), record_renewed, backups) = tokio::join!(
         asking::ask_agents(session, cluster),
-        certificates::of_etcd(config),
+        of_this_host(config),
         etcd,
         asking::watch_record(cluster),
         session.backups(cluster)
     );
-    let mut certificates = certificates::of_files(config);
-    certificates.extend(of_etcd);
     certificates.extend(served);
     certificates.extend(certificates::of_members(cluster));
     let mut patient = Patient {

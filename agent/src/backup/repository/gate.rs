@@ -9,6 +9,7 @@ use super::{home, notes, read};
 use anyhow::{Context, Result, bail};
 use garden_backup::ownership::Dropped;
 use garden_backup::ownership::gate::{Local, Offer, Read, Step, Verdict, next};
+use garden_config::layout::ARCHIVE_ERROR_FILE;
 use proto::time::WallTime;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -46,22 +47,15 @@ pub fn main(args: &Args) -> ExitCode {
             // The agent cannot read PostgreSQL's standard error. Without the note, it only lacks the cause.
             let name = args.file.file_name().unwrap_or_default().to_string_lossy();
             if let Some(beside) = args.conf.parent().filter(|_| args.conf.is_file()) {
-                let _ = notes::write(beside, notes::REFUSAL, Some(&format!("{name}\n{error:#}")));
+                let _ = notes::write(
+                    beside,
+                    ARCHIVE_ERROR_FILE,
+                    Some(&format!("{name}\n{error:#}")),
+                );
             }
             ExitCode::FAILURE
         }
     }
-}
-
-/// Why a file that still waits was not archived. Does blocking I/O.
-pub(crate) fn refusal(data_dir: &Path) -> Option<String> {
-    let note = notes::read(&home(data_dir), notes::REFUSAL).ok()??;
-    let note = String::from_utf8_lossy(&note);
-    let (name, error) = note.split_once('\n')?;
-    let waits = data_dir
-        .join(format!("pg_wal/archive_status/{name}.ready"))
-        .exists();
-    waits.then(|| error.to_owned())
 }
 
 fn push(args: &Args) -> Result<()> {

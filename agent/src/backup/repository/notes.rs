@@ -18,10 +18,7 @@ pub(super) const READER: &str = garden_config::layout::BACKUP_READER_FILE;
 /// Contains the last [`Dropped`] segment.
 pub(super) const DROPPED: &str = "wal_dropped.json";
 
-/// Contains the name of the last file that could not be archived and, in the next line, the error.
-pub(super) const REFUSAL: &str = "archive_error";
-
-pub(super) fn read(home: &Path, name: &str) -> Result<Option<Vec<u8>>> {
+fn read(home: &Path, name: &str) -> Result<Option<Vec<u8>>> {
     let path = home.join(name);
     read_small(&path).with_context(|| format!("could not read {}", path.display()))
 }

@@ -9,6 +9,7 @@ use crate::postgres::context::PgContext;
 use crate::postgres::shared::Shared;
 use crate::postgres::tool::without_secrets_of;
 use garden_client::disk;
+use garden_config::layout::{ARCHIVE_ERROR_FILE, beside};
 use proto::core::reason::{Cause, with_advice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -96,9 +97,20 @@ pub(crate) async fn last_error(data_dir: PathBuf) -> Option<String> {
                 SystemTime::now() - waiting.age,
             )?)
         };
-        crate::backup::repository::gate::refusal(&data_dir).or_else(logged)
+        refusal(&data_dir).or_else(logged)
     };
     disk::on_disk(read).await?
+}
+
+/// Why our own `archive-push` has not stored a file that still waits. Does blocking I/O.
+fn refusal(data_dir: &Path) -> Option<String> {
+    let note = disk::read_small(&beside(data_dir, ARCHIVE_ERROR_FILE)).ok()??;
+    let note = String::from_utf8_lossy(&note);
+    let (name, error) = note.split_once('\n')?;
+    let waits = data_dir
+        .join(format!("pg_wal/archive_status/{name}.ready"))
+        .exists();
+    waits.then(|| error.to_owned())
 }
 
 /// The last failure in PostgreSQL's log. The command's own line comes just before it, and has no severity.

@@ -126,6 +126,7 @@ impl Stage<'_> {
             });
             cluster.ctl_ok(&["restore", "--finish", "--force"]).await?;
             self.has_damaged_page = false;
+            self.before_restore.clone_from(&self.sound);
         } else {
             let sound = &self.sound;
             ensure!(sound.is_empty(), "{sound:?} are sound, but: {printed}");

@@ -31,6 +31,8 @@ pub(super) struct Stage<'c> {
     eras: Vec<Era>,
     /// The labels of full backups that are intact, as is all WAL after them. There may be more.
     pub sound: Vec<String>,
+    /// Those of them that were made before the last restore. No restorable period reaches across a restore.
+    pub before_restore: Vec<String>,
     /// The story has damaged the repository.
     pub is_harmed: bool,
     pub has_damaged_page: bool,
@@ -101,6 +103,7 @@ impl<'c> Stage<'c> {
             writer: None,
             eras: Vec::new(),
             sound: Vec::new(),
+            before_restore: Vec::new(),
             is_harmed: false,
             has_damaged_page: false,
             aged: None,
@@ -167,11 +170,23 @@ impl<'c> Stage<'c> {
         self.check_pause(began)?;
         self.end_era().await?;
         // The file system's clock, which dates the WAL, may lag.
-        let due = (!self.sound.is_empty()).then_some(self.wall(began)?.0 - 1000);
+        // The leader makes a backup after a restore, but the story may have harmed that one.
+        let may_lack = self.is_harmed || self.has_damaged_page;
+        let is_current =
+            (self.sound.iter()).any(|label| !may_lack || !self.before_restore.contains(label));
+        let due = match is_current {
+            true => Some(self.wall(began)?.0 - 1000),
+            false => (!self.sound.is_empty()).then_some(0),
+        };
         let is_due =
             |state: &Value| state["running"].is_null() && state["restorable"]["to"].as_i64() >= due;
         let what = format!("a range, although the backups {:?} are sound", self.sound);
         let state = state_until(leader, &what, is_due).await?;
+        if !is_current && !self.sound.is_empty() {
+            // Even if each later backup is damaged, the latest state must be restorable.
+            let found = self.recover(leader, "latest")?;
+            rows::compare(&self.eras, self.moment(self.wall(Instant::now())?), &found)?;
+        }
         let end = |name: &str| state["restorable"][name].as_i64();
         let Some((from, to)) = end("from").zip(end("to")) else {
             return Ok("no range, and no backup is known to be sound".into());

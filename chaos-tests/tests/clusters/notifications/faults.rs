@@ -78,7 +78,10 @@ fn a_filling_disk() {
         let line = watched.hears("WARN machines").await?;
         ensure!(line.contains("node3: the disk of"), "{line}");
         std::fs::remove_file(disk.0.join("filler"))?;
-        watched.hears_end("machines").await
+        let ended = watched.hears_end("machines").await;
+        // A mount would keep the cluster's directory from being removed.
+        drop(disk);
+        ended
     });
 }
 

@@ -82,7 +82,8 @@ impl Watched {
     async fn beats(&self) -> Result<()> {
         let before = self.receiver.inbox().heartbeats;
         wait::until("a heartbeat", self.limit(), || async {
-            (self.receiver.inbox().heartbeats > before)
+            let count = self.receiver.inbox().heartbeats;
+            (count > before)
                 .then_some(())
                 .ok_or(format!("{:#?}", self.receiver.texts()))
         })

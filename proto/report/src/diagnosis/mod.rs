@@ -10,7 +10,6 @@ pub mod public;
 
 pub use check::Check;
 
-use crate::overview::Severity;
 use proto::core::reason::with_advice;
 use proto::ids::MemberName;
 use serde::{Deserialize, Serialize};
@@ -40,15 +39,6 @@ impl Level {
             Self::Inapplicable | Self::Unchecked => "SKIP",
             Self::Warn => "WARN",
             Self::Fail => "FAIL",
-        }
-    }
-
-    /// How the status page shows it.
-    pub fn severity(self) -> Severity {
-        match self {
-            Self::Ok | Self::Inapplicable => Severity::Ok,
-            Self::Unchecked | Self::Warn => Severity::Warning,
-            Self::Fail => Severity::Critical,
         }
     }
 }

@@ -302,6 +302,23 @@ fn only_a_new_and_unplanned_change_of_leader_is_told_and_once() {
 }
 
 #[test]
+fn the_planned_stop_of_a_leader_explains_one_change_of_leader() {
+    let event = |id: &str| -> Event {
+        serde_json::from_value(json!({"id": id, "at": at(10).1, "kind": "failover", "change": {"from": "b", "to": "a"}})).unwrap()
+    };
+    let (mut watcher, events) = (Watcher::default(), [event("1"), event("2")]);
+    watcher.note_leave("b".into(), TIMES, at(5).0);
+    assert_eq!(run(&mut watcher, 60..3000, &[&events[0]], |_| with([])), []);
+    assert_eq!(
+        run(&mut watcher, 3000..4000, &[&events[0], &events[1]], |_| {
+            with([])
+        })
+        .len(),
+        1
+    );
+}
+
+#[test]
 fn the_first_member_speaks_that_can_do_so_best() {
     let fit = Voice {
         is_ready: true,

@@ -4,7 +4,7 @@ use super::Times;
 use super::ledger::{Ledger, Subject, Told, Weight, between};
 use super::message::{Change, Item, Message, clip};
 use crate::diagnosis::{Check, Diagnosis, Finding, Level, Origin, Sight};
-use crate::events::{Cause, Event, Kind};
+use crate::events::{Cause, Event, Kind, LeaderChange};
 use crate::text::utc;
 use proto::ids::MemberName;
 use proto::time::{MonoTime, WallTime};
@@ -37,6 +37,8 @@ struct Pending {
 struct Leave {
     at: MonoTime,
     back: Option<MonoTime>,
+    /// It explains one change of leader, and has done so.
+    has_handed_over: bool,
 }
 
 /// One run's judgement of a difference.
@@ -85,6 +87,7 @@ impl Watcher {
             self.leaves.entry(name).or_insert(Leave {
                 at: now,
                 back: None,
+                has_handed_over: false,
             });
         }
     }
@@ -210,15 +213,27 @@ impl Watcher {
                 || (self.ledger.since).is_some_and(|since| {
                     event.at < since && between(event.at, since) > times.quiet()
                 });
-            let was_stopped = event
-                .change
-                .as_ref()
-                .is_some_and(|it| it.cause == Some(Cause::Stopped));
+            let is_plain = |it: &LeaderChange| {
+                it.cause == Some(Cause::Stopped) || (it.from.is_some() && it.from == it.to)
+            };
             if ![Kind::Failover, Kind::Leader].contains(&event.kind)
                 || is_history
-                || was_stopped
+                || event.change.as_ref().is_some_and(is_plain)
                 || self.ledger.failovers.contains_key(event.id())
             {
+                continue;
+            }
+            // The event lacks its cause while the journal of the stopped member cannot be read.
+            let from = event.change.as_ref().and_then(|it| it.from.as_deref());
+            let leave = from.and_then(|name| self.leaves.get_mut(&MemberName::from(name)));
+            let is_recent = |leave: &&mut Leave| {
+                between(event.at, wall) <= moment.now.since(leave.at) + times.confirm()
+            };
+            if leave
+                .filter(is_recent)
+                .is_some_and(|leave| !std::mem::replace(&mut leave.has_handed_over, true))
+            {
+                self.ledger.failovers.insert(event.id().into(), wall);
                 continue;
             }
             let subject = Subject {

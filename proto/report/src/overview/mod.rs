@@ -53,6 +53,17 @@ impl Severity {
     }
 }
 
+impl Level {
+    /// How the status page shows it.
+    pub fn severity(self) -> Severity {
+        match self {
+            Self::Ok | Self::Inapplicable => Severity::Ok,
+            Self::Unchecked | Self::Warn => Severity::Warning,
+            Self::Fail => Severity::Critical,
+        }
+    }
+}
+
 /// The state of a cluster, and what would happen if its leader were lost.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Overview {
