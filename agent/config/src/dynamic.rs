@@ -197,7 +197,14 @@ fn remove_secrets(usable: &mut Map<String, Value>, document: &Map<String, Value>
     let of_backup = keys::BACKUP_LOCAL
         .iter()
         .map(|key| format!("garden.backup.{}", key.path));
-    for key in of_backup.chain([String::from("garden.notify")]) {
+    // The reference page lists the keys of the section without `garden.`.
+    let of_notify = [
+        "garden.notify",
+        "notify.webhook",
+        "notify.command",
+        "notify.heartbeat",
+    ];
+    for key in of_backup.chain(of_notify.map(String::from)) {
         let parts: Vec<&str> = key.split('.').collect();
         if at(usable, &parts).is_some_and(|value| !value.is_null()) {
             merge::set(usable, &parts, Value::Null);

@@ -108,6 +108,7 @@ async fn request(
 /// A program such as `wget` prints the address that it has failed to reach.
 fn without_urls(text: &str) -> String {
     let words = text
+        .trim_end_matches('.')
         .split(' ')
         .map(|word| if word.contains("://") { "***" } else { word });
     Vec::from_iter(words).join(" ")

@@ -40,6 +40,14 @@ pub(super) async fn test(State(shared): State<Arc<Shared>>) -> Answer {
     if config.garden.doctor_interval == 0 {
         return Answer::text(409, "it sends nothing, because garden.doctor_interval is 0");
     }
+    // A receiver with a mistake is ignored, so the test of the others would pass.
+    if let Some(warning) = config
+        .warnings
+        .iter()
+        .find(|text| text.contains("garden.notify"))
+    {
+        return Answer::text(409, warning);
+    }
     match shared.state.checkup.test(&config).await {
         None => Answer::text(409, "it is still sending another test"),
         Some(attempts) if attempts.is_empty() => Answer::text(

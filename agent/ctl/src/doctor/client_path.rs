@@ -49,18 +49,15 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
         let mut others = tried.values().flatten().map(|(_, login)| login);
         let (concern, effect) =
             match others.any(|login| login.proxy == *proxy && login.error.is_none()) {
-                true => (Concern::Warn, "Its clients may have no database"),
-                false => (
-                    Concern::Fail,
-                    "No other one works, so its clients have no database",
-                ),
+                true => (Concern::Warn, "some clients may have no database"),
+                false => (Concern::Fail, "clients have no database"),
             };
         let program = match proxy {
             Proxy::Haproxy => "HAProxy",
             Proxy::Pgbouncer => "PgBouncer",
         };
         let text = format!(
-            "a login from {} through {program} at {address} does not reach the primary: {error}. {effect}. Start that \
+            "{effect}, because a login from {} through {program} at {address} does not reach the primary: {error}. Start that \
              {program}, or correct what the error names",
             names.join(", ")
         );

@@ -167,6 +167,8 @@ async fn doctor_gives_no_all_clear_while_a_check_is_refused_or_not_answered() {
         ("GET /garden/profile", json!({"profile": profile})),
         ("GET /garden/restart", json!({"applied": true})),
         ("GET /backup", json!({"leads": false})),
+        ("GET /garden/host", json!({"host": {"disks": []}})),
+        ("GET /garden/notify", json!({"voice": {"is_watched": true}})),
     ];
     let answer = |request, status, body: &str| stage.agents.answer("gd-b", request, status, body);
     answer("GET /garden", 200, &report.to_string());
@@ -175,7 +177,7 @@ async fn doctor_gives_no_all_clear_while_a_check_is_refused_or_not_answered() {
     }
     // The other two members run Patroni, which cannot have these checks.
     ends(&stage, "doctor", "", 0, "No problems found");
-    for ((request, body), status) in responses.iter().zip([401, 0, 503, 500]) {
+    for ((request, body), status) in responses.iter().zip([401, 0, 503, 500, 403, 401]) {
         answer(request, status, "no");
         let outcome = ends(&stage, "doctor", "", 1, "refused or not answered");
         let said = &outcome.stdout;

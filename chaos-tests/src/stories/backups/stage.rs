@@ -184,6 +184,7 @@ impl<'c> Stage<'c> {
         let state = state_until(leader, &what, is_due).await?;
         if !is_current && !self.sound.is_empty() {
             // Even if each later backup is damaged, the latest state must be restorable.
+            archive_all(leader).await?;
             let found = self.recover(leader, "latest")?;
             rows::compare(&self.eras, self.moment(self.wall(Instant::now())?), &found)?;
         }

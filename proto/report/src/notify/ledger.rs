@@ -68,7 +68,7 @@ pub(super) struct Told {
     pub has_improved: bool,
     /// How often in a row it has returned soon after that.
     pub flaps: u32,
-    /// The beginning of its text, by which the owner recognises it when it ends.
+    /// The first sentence of each finding, by which the owner recognises it when it ends.
     pub text: String,
 }
 

@@ -96,7 +96,7 @@ impl Item {
         };
         let before = &self.before;
         let ended = match self.change {
-            Change::Ended => Some(format!("ENDED {check}: {before}")),
+            Change::Ended => Some(format!("ENDED {check}: this is no longer so: {before}")),
             Change::Unseen => Some(format!(
                 "UNSEEN {check} (not found any more, but the check is incomplete): {before}"
             )),
@@ -191,7 +191,7 @@ impl Message {
             count => format!(" (and {} more)", count - 1),
         };
         let first = lines.first().map_or("", String::as_str);
-        let fact = first.split_once(". ").map_or(first, |(fact, _)| fact);
+        let fact = first_sentence(first);
         clip(&format!("[{scope}] {fact}"), TITLE_MAX) + &more
     }
 
@@ -243,6 +243,11 @@ impl Message {
             "allowed_mentions": {"parse": []},
         })
     }
+}
+
+/// The fact of a text, without the advice.
+pub(super) fn first_sentence(text: &str) -> &str {
+    text.split_once(". ").map_or(text, |(fact, _)| fact)
 }
 
 /// The text on one line, with at most `max` characters.

@@ -210,7 +210,10 @@ fn a_planned_reboot_is_silent_but_for_less_than_15_minutes() {
     };
     assert_eq!(reboot(600, true), []);
     let sent = reboot(2000, true);
-    assert!(sent[0].0 < 900 && sent.len() == 2, "{sent:?}");
+    assert!(
+        sent[0].0 < 900 && sent[1].1.contains("ENDED standbys"),
+        "{sent:?}"
+    );
     assert!(reboot(600, false)[0].0 < 180, "clients get no service");
 }
 

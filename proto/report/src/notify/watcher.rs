@@ -2,7 +2,7 @@
 
 use super::Times;
 use super::ledger::{Ledger, Subject, Told, Weight, between};
-use super::message::{Change, Item, Message, clip};
+use super::message::{Change, Item, Message, clip, first_sentence};
 use crate::diagnosis::{Check, Diagnosis, Finding, Level, Origin, Sight};
 use crate::events::{Cause, Event, Kind, LeaderChange};
 use crate::text::utc;
@@ -15,7 +15,7 @@ use std::time::Duration;
 const RETURNS_MAX: u32 = 3;
 
 /// How many characters of a finding's text the message about its end repeats.
-const RECALLED: usize = 160;
+const RECALLED: usize = 400;
 
 /// The most members whose planned absence is remembered.
 const LEAVES_MAX: usize = 256;
@@ -172,7 +172,7 @@ impl Watcher {
                 true => told.flaps.saturating_add(1),
                 false => 0,
             });
-            let text = item.findings.first().map(Finding::text);
+            let facts = Vec::from_iter(item.findings.iter().map(|one| first_sentence(&one.fact)));
             news.told.push(Told {
                 subject: item.subject.clone(),
                 weight: Weight::of(&item.findings),
@@ -180,7 +180,7 @@ impl Watcher {
                 at: wall,
                 has_improved,
                 flaps,
-                text: clip(&text.unwrap_or_default(), RECALLED),
+                text: clip(&facts.join("; "), RECALLED),
             });
         }
         self.ledger.merge(&news);

@@ -134,6 +134,9 @@ impl Overview {
             if is_live && diagnosis.is_some_and(|found| found.is_changing) {
                 finding.level = finding.level.min(Level::Warn);
             }
+            if (finding.check, finding.level) == (Check::ClientPath, Level::Fail) {
+                self.headline = String::from("Clients cannot reach the leader.");
+            }
             let severity = finding.level.severity();
             self.severity = self.severity.max(severity);
             let own = self

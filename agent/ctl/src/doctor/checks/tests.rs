@@ -296,6 +296,7 @@ async fn free_space_is_judged_by_share_and_by_size() {
 async fn without_keys_nothing_is_said_about_them() {
     let mut cluster = cluster();
     cluster.view.initialize = None;
+    cluster.config = proto::config::ClusterConfig::default();
     cluster.view.config = proto::dcs::ConfigRecord::Absent;
     cluster.etcd_away = Some("timeout".into());
     let findings = super::all(&patient(&cluster));
