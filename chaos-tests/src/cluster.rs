@@ -327,12 +327,7 @@ impl Cluster {
     /// When the command fails before it has made the request.
     pub async fn ctl_asks(&self, args: &[&str]) -> Result<String> {
         let (status, output) = self.ctl(args).await?;
-        let asked = [
-            "Failed: ",
-            "failed, details: ",
-            "falling back",
-            " instead of ",
-        ];
+        let asked = ["Failed: ", ", details: ", "falling back", " instead of "];
         if !status.success() && !asked.iter().any(|text| output.contains(text)) {
             bail!("{} exited with {status}:\n{output}", args.join(" "));
         }

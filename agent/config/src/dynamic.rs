@@ -4,7 +4,7 @@
 use super::keys::{self, Described, LOCAL_ONLY};
 use super::known::nearest;
 use super::merge;
-use super::value::python_int;
+use super::value::{python_int, python_text, truthy};
 use proto::config::Timing;
 use proto::config::garden::FORMER_KEYS;
 use serde_json::{Map, Value};
@@ -264,6 +264,12 @@ pub fn clamp(mut dcs: Map<String, Value>) -> (Map<String, Value>, Vec<String>) {
         }
     }
     (dcs, notes)
+}
+
+/// `standby_cluster.application_name`, unless it is empty.
+pub(crate) fn name_at_source(document: &Map<String, Value>) -> Option<String> {
+    let name = at(document, &["standby_cluster", "application_name"]);
+    name.filter(|name| truthy(name)).map(python_text)
 }
 
 /// The value at a path, when there is one.

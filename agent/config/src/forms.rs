@@ -17,6 +17,8 @@ pub enum Form {
     Number(i64),
     /// A whole number, or a text of digits.
     Whole,
+    /// A port, or several that are separated by commas.
+    Ports,
     /// A whole number, or a text with a unit.
     Amount,
     /// Seconds, or a text with `ms`, `s` or `min`, within these limits.
@@ -57,6 +59,7 @@ impl Form {
             Self::Flag => parse_bool(value).is_some(),
             Self::Number(_) => parse_int(value, None).is_some(),
             Self::Whole => python_int(value).is_some(),
+            Self::Ports => python_int(value).is_some() || value.as_str().is_some_and(are_ports),
             Self::Amount => ["s", "B"]
                 .iter()
                 .any(|unit| parse_real(value, Some(unit)).is_some()),
@@ -84,6 +87,7 @@ impl Form {
             Self::Text => "a text",
             Self::Flag => "true or false",
             Self::Number(_) | Self::Whole => "a whole number",
+            Self::Ports => "a port, or ports from 1 to 65535 that are separated by commas",
             Self::Amount => "a number, with a unit if it is a text (30, '5min', '1MB')",
             Self::Time((least, most)) => {
                 return format!("a time from {least} to {most}, such as 1500ms, 10s or 2min");
@@ -99,6 +103,12 @@ impl Form {
             Self::Mappings => "a list of mappings",
         })
     }
+}
+
+/// Whether the text is a comma-separated list of ports from 1 to 65535.
+pub(crate) fn are_ports(text: &str) -> bool {
+    let is_port = |port: &str| port.trim().parse::<std::num::NonZeroU16>().is_ok();
+    text.split(',').all(is_port)
 }
 
 /// Describes a valid `pg_hba` or `pg_ident` value, for error messages.

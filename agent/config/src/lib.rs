@@ -35,6 +35,7 @@ pub mod secret;
 mod source;
 pub mod text;
 mod types;
+mod unapplied;
 pub mod validate;
 pub mod value;
 pub mod yaml;
@@ -48,8 +49,8 @@ pub use origins::Source;
 pub use proto::config::GardenConfig;
 pub use source::Loader;
 pub use types::{
-    AgentConfig, BootstrapConfig, Commands, ConfRole, ControlConfig, Credentials, CtlConfig,
-    CustomMethod, EtcdConfig, EtcdSection, LogConfig, Overrides, PostgresConfig, ReplicaMethod,
-    RestApiConfig, ServerTls, VerifyClient, WatchdogConfig, WatchdogMode,
+    AgentConfig, BootstrapConfig, CertificateCheck, Commands, ConfRole, ControlConfig, Credentials,
+    CtlConfig, CustomMethod, EtcdConfig, EtcdSection, LogConfig, Overrides, PostgresConfig,
+    ReplicaMethod, RestApiConfig, ServerTls, VerifyClient, WatchdogConfig, WatchdogMode,
 };
 pub use value::percent_decode;

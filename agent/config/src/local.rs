@@ -48,6 +48,7 @@ impl LocalConfig {
         mut notes: Vec<String>,
     ) -> Self {
         notes.extend(known::unknown_keys(&doc, &origins));
+        notes.extend(effective::unchecked_certificate(&doc));
         Self {
             doc: Document(doc),
             variables,
@@ -141,6 +142,18 @@ impl LocalConfig {
         // `doctor` reports mistakes in the dynamic configuration by itself.
         config.warnings = own;
         Ok((config, notes.collect()))
+    }
+
+    /// One sentence for each setting that a Patroni with this configuration and the `dynamic` one may apply, and that the
+    /// agent would not. Fails like [`LocalConfig::effective`].
+    pub fn unapplied(&self, dynamic: &Map<String, Value>) -> Result<Vec<String>, ConfigError> {
+        let (config, _) = self.effective(dynamic)?;
+        Ok(super::unapplied::find(
+            self.doc(),
+            &self.origins,
+            dynamic,
+            &config,
+        ))
     }
 
     /// The settings that gardenctl needs. Unlike [`LocalConfig::effective`], this requires neither `name` nor a

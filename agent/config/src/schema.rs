@@ -58,6 +58,9 @@ fn property(all: &[Described], described: &Described) -> Value {
         Form::Whole => json!({"anyOf": [
             {"type": ["integer", "null"]}, {"type": "string", "pattern": "^-?[0-9]+$"},
         ]}),
+        Form::Ports => json!({"anyOf": [
+            {"type": ["integer", "null"]}, {"type": "string", "pattern": "^ *[0-9]+ *(, *[0-9]+ *)*$"},
+        ]}),
         Form::Time(_) => json!({"anyOf": [
             {"type": ["number", "null"], "minimum": 0},
             {"type": "string", "pattern": "^\\s*[0-9.]+\\s*(ms|s|min)?\\s*$"},

@@ -44,6 +44,8 @@ pub struct AgentConfig {
     pub postgresql: PostgresConfig,
     /// The dynamic settings that this member's local file overrides.
     pub overrides: Overrides,
+    /// The warnings about values that are replaced or ignored, apart from those in `bootstrap`.
+    pub unused_values: Vec<String>,
     /// The dotted keys of access rules (`pg_hba`, `pg_ident`, `allowlist`) that are not in force because they are
     /// invalid.
     pub unread_rules: Vec<String>,
@@ -193,8 +195,24 @@ pub struct EtcdConfig {
     pub cert: Option<PathBuf>,
     /// Client key.
     pub key: Option<PathBuf>,
+    /// How etcd's certificate is checked.
+    pub check: CertificateCheck,
     /// Compact etcd's history if nothing else compacts it (`garden.compact_etcd`). Always false for gardenctl.
     pub compact: bool,
+}
+
+/// How etcd's certificate is checked: `verify`, `verify_hostname` and `hostname_checks_common_name`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum CertificateCheck {
+    /// Any certificate is accepted.
+    Nothing,
+    /// The chain, but not the host.
+    Chain,
+    /// The chain, and the host in the alternative names or else in the common name.
+    #[default]
+    AnyName,
+    /// The chain, and the host in the alternative names.
+    AlternativeName,
 }
 
 /// Which section names the endpoints of etcd. They are always used through the v3 API.
@@ -421,6 +439,12 @@ pub struct PostgresConfig {
     pub pg_ident: Option<Vec<String>>,
     /// Replaces `pg_ident` for a role.
     pub pg_ident_by_role: BTreeMap<ConfRole, Vec<String>>,
+    /// Lines of `pg_hosts.conf`.
+    pub pg_hosts: Option<Vec<String>>,
+    /// Replaces `pg_hosts` for a role.
+    pub pg_hosts_by_role: BTreeMap<ConfRole, Vec<String>>,
+    /// `standby_cluster.application_name`: the name under which a standby leader connects to its source.
+    pub name_at_source: Option<String>,
     /// Extra recovery settings of standbys.
     pub recovery_conf: Map<String, Value>,
     /// Included instead of `postgresql.base.conf`.

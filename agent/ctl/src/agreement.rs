@@ -63,6 +63,7 @@ fn acceptors(more: Value) -> Vec<&'static str> {
         answers: &answers,
         config: &cluster.config,
         candidate: None,
+        site: None,
         excluded: None,
         any_member: false,
         at_least: None,

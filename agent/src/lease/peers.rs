@@ -32,6 +32,9 @@ pub const FAILSAFE_LIMIT: Duration = Duration::from_secs(2);
 /// Timeout of the check whether another member with the same name is running.
 pub const LIVENESS_LIMIT: Duration = Duration::from_secs(3);
 
+/// Timeout of one `POST /wakeup`, the same as in Patroni.
+const WAKE_LIMIT: Duration = Duration::from_secs(2);
+
 /// Timeout for opening the connection of heartbeats.
 const DIAL_LIMIT: Duration = Duration::from_secs(2);
 
@@ -108,6 +111,17 @@ impl Peers {
             .read()
             .unwrap_or_else(std::sync::PoisonError::into_inner)
             .clone()
+    }
+
+    /// Sends `POST /wakeup` to these agents in the background. Errors are ignored, because a member that misses the
+    /// request only follows later.
+    pub fn wake<'u>(&self, api_urls: impl Iterator<Item = &'u str>) {
+        for url in api_urls.filter_map(|url| sibling_url(url, "wakeup").ok()) {
+            let client = self.client();
+            tokio::spawn(async move {
+                drop(client.request(Method::POST, &url, None, WAKE_LIMIT).await)
+            });
+        }
     }
 
     /// Sends `GET <api_url>` to all `peers` in parallel. Returns within `limit`, with an entry for each member.

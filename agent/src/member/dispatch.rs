@@ -7,6 +7,7 @@ use crate::guardian::GuardianError;
 use crate::lease::peers::{FailsafeMessage, Position};
 use proto::core::Decision;
 use proto::core::decision::{Action, LeaseGoal, OperatorRequest, RequestOutcome};
+use proto::core::judge::cascade;
 use proto::core::judge::transactions;
 use proto::core::reason::Reason;
 use proto::core::seen::{Job, JobEnd, Process, RESPONSE_LIMIT, RunningJob, Task, TaskResult};
@@ -237,6 +238,14 @@ impl Member {
             // Sending fails only while the agent is exiting.
             let _ = done.send(Done::plain(Task::Poolers, result)).await;
         });
+    }
+
+    /// Patroni checks the cluster once in `loop_wait`. Our own members watch etcd, and need no request.
+    pub(super) fn wake_patroni_members(&self) {
+        if let Some(view) = &self.observation.dcs.view {
+            self.peers
+                .wake(cascade::patroni_followers(view, &self.settings.me));
+        }
     }
 
     fn cluster(&self) -> ClusterIdentity {

@@ -181,7 +181,11 @@ impl Member {
                 self.answer_for_copy(id, None);
                 if let Some(job) = self.observation.job.as_mut().filter(|job| job.id == id) {
                     tracing::info!("{}: {phase}", job.job.label());
+                    let promotes = phase.is_promoting() && !job.phase.is_promoting();
                     job.phase = phase;
+                    if promotes {
+                        self.wake_patroni_members();
+                    }
                 }
             }
             PgEvent::WalEnded { id, end } => {

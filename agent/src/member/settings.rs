@@ -88,6 +88,10 @@ fn need_restart(started: &AgentConfig, new: &AgentConfig) -> Vec<&'static str> {
         ("etcd3.cert", old_etcd.cert != etcd.cert),
         ("etcd3.key", old_etcd.key != etcd.key),
         (
+            "the checks of etcd's certificate",
+            old_etcd.check != etcd.check,
+        ),
+        (
             "the section etcd or etcd3",
             old_etcd.section != etcd.section,
         ),

@@ -21,18 +21,27 @@ const POLL: Duration = Duration::from_secs(5);
 pub(super) async fn load(config: &RestApiConfig) -> (Vec<Version>, Loaded) {
     let files = versions(config).await;
     let Some(tls) = config.tls.clone() else {
-        return (files, Ok(None));
+        return (files, Ok((None, None)));
     };
     warn_about(&tls);
     // Reading files and running openssl for an encrypted key may block.
-    let loaded = tokio::task::spawn_blocking(move || server_config(&tls)).await;
+    let loaded = tokio::task::spawn_blocking(move || {
+        Ok((Some(server_config(&tls)?), end_of(&tls.certfile)))
+    })
+    .await;
     let loaded = loaded
         .unwrap_or_else(|_| Err(rustls::Error::General("loading was cancelled".into()).into()));
-    (files, loaded.map(Some))
+    (files, loaded)
 }
 
-/// The result of loading the TLS configuration; `Ok(None)` if TLS is off.
-pub(super) type Loaded = Result<Option<Arc<ServerConfig>>, TlsError>;
+/// The TLS configuration and the expiry of its certificate. Both are `None` if TLS is off.
+pub(super) type Loaded = Result<(Option<Arc<ServerConfig>>, Option<u64>), TlsError>;
+
+/// When the first certificate of the file expires, in seconds since 1970. Blocks on the disk.
+fn end_of(certfile: &Path) -> Option<u64> {
+    let certificate = CertificateDer::from_pem_file(certfile).ok()?;
+    validity(&certificate).map(|(_, until)| until)
+}
 
 fn warn_about(tls: &ServerTls) {
     if tls.ciphers.is_some() {
@@ -110,8 +119,7 @@ pub(super) async fn warn_before_end(
 
 /// The expiry warning for this certificate, if one is due. Blocks on the disk.
 fn warning(certfile: &Path) -> Option<String> {
-    let certificate = CertificateDer::from_pem_file(certfile).ok()?;
-    let (_, until) = validity(&certificate)?;
+    let until = end_of(certfile)?;
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     let left = until.checked_sub(now.ok()?.as_secs());
     let end = match left.map(|seconds| seconds / (24 * 3600)) {

@@ -109,6 +109,8 @@ async fn carry_out(
     view: &ClusterView,
     config: &ClusterConfig,
 ) -> Result<Reply, Reply> {
+    // A mistyped site is refused now, even if the switchover is scheduled.
+    request.standbys(view)?;
     if request.scheduled_at.is_none() {
         // Before the other checks, because a damaged standby also ceases to be synchronous.
         request.damage(view).map_or(Ok(()), Err)?;

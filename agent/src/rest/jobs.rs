@@ -122,6 +122,12 @@ pub(super) async fn reload(State(shared): State<Arc<Shared>>) -> Answer {
     }
 }
 
+/// `POST /wakeup`.
+pub(super) async fn wakeup(State(shared): State<Arc<Shared>>) -> Answer {
+    shared.wake();
+    Answer::text(200, "OK")
+}
+
 /// `POST /sigterm`: kept for compatibility; does nothing.
 pub(super) async fn sigterm() -> Answer {
     Answer::text(202, "shutdown scheduled")

@@ -74,7 +74,8 @@ impl Drop for RestHandle {
 pub async fn serve(state: RestState) -> Result<RestHandle, RestError> {
     let config = state.config.borrow().clone();
     let (files, loaded) = certificates::load(&config.restapi).await;
-    let (tls, current_tls) = watch::channel(loaded?);
+    let (loaded, certificate_end) = loaded?;
+    let (tls, current_tls) = watch::channel(loaded);
     let listeners = bind(&config.restapi).await?;
     // A second agent of this member would have failed to bind.
     crate::backup::copy::remove_leftover(&state.postgres);
@@ -86,6 +87,7 @@ pub async fn serve(state: RestState) -> Result<RestHandle, RestError> {
         state,
         Allowlist::resolve(&config.restapi).await,
     ));
+    shared.certificate_end.send_replace(certificate_end);
     let (stop, kill, tasks) = (
         CancellationToken::new(),
         CancellationToken::new(),
@@ -134,7 +136,10 @@ async fn supervise(
         let loaded;
         (files, loaded) = certificates::load(&wanted).await;
         match loaded {
-            Ok(loaded) => drop(tls.send_replace(loaded)),
+            Ok((loaded, end)) => {
+                tls.send_replace(loaded);
+                door.shared.certificate_end.send_replace(end);
+            }
             Err(err) => tracing::error!("the REST API keeps its old certificate: {err}"),
         }
         door.shared.allow(Allowlist::resolve(&wanted).await);

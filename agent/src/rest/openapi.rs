@@ -103,7 +103,7 @@ fn body(known: &Operation) -> Value {
     let flag = json!({"type": "boolean"});
     let properties = match known.segment {
         "switchover" => {
-            json!({"leader": text, "candidate": text, "scheduled_at": any, "now": flag, "wait": flag, "drop_logical_slots": flag, "accept_damage": flag, "by": text})
+            json!({"leader": text, "candidate": text, "site": text, "scheduled_at": any, "now": flag, "wait": flag, "drop_logical_slots": flag, "accept_damage": flag, "by": text})
         }
         "failover" => json!({"candidate": text, "wait": flag, "by": text}),
         "restart" => json!({

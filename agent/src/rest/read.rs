@@ -156,6 +156,9 @@ pub(super) async fn metrics(State(shared): State<Arc<Shared>>, Now(published): N
         .is_some_and(|record| record.members.contains_key(me));
     let lost = super::lost_commits::count(&shared, published.last_view.as_deref()).await;
     let mut page = metrics_of::page(&published, listed, lost, clock::now());
+    if let Some(until) = *shared.certificate_end.borrow() {
+        page.push_str(&metrics_of::certificate(&published, until));
+    }
     let backups = shared.state.backup.state();
     page.push_str(&metrics_of::backups(&published, &backups, clock::wall()));
     if let Some(checkup) = shared.state.checkup.scrape(&shared.config()) {

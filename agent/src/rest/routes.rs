@@ -114,6 +114,7 @@ pub(super) fn router(shared: Arc<Shared>) -> Router {
         .on(operation("PATCH", "config", Checked, Mandatory, &[200, 400, 401, 403, 409, 411, 503], "Merge into the dynamic configuration."), config::patch)
         .on(operation("PUT", "config", Checked, Mandatory, &[200, 400, 401, 403, 411, 502], "Replace the dynamic configuration."), config::put)
         .on(operation("POST", "reload", Checked, NoBody, &[202, 401, 403, 503], "Read the local configuration again."), jobs::reload)
+        .on(operation("POST", "wakeup", Checked, NoBody, &[200, 401, 403], "Check the cluster now. A new leader that runs Patroni sends this."), jobs::wakeup)
         .on(operation("POST", "sigterm", Checked, NoBody, &[202, 401, 403], "Kept for compatibility; does nothing."), jobs::sigterm)
         .on(operation("POST", "restart", Checked, Optional, &[200, 202, 400, 401, 403, 409, 422, 500, 503], "Restart PostgreSQL, now or at a scheduled time."), jobs::restart)
         .on(operation("DELETE", "restart", Checked, NoBody, &[200, 401, 403, 404, 503], "Cancel a restart that is scheduled or being prepared."), jobs::cancel_restart)

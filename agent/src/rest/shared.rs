@@ -33,6 +33,8 @@ pub(super) struct Shared {
     /// The status and channels that the agent provides.
     pub(super) state: RestState,
     allowlist: watch::Sender<Arc<Allowlist>>,
+    /// When the certificate in use expires, in seconds since 1970; `None` without TLS.
+    pub(super) certificate_end: watch::Sender<Option<u64>>,
     /// The last response to `/garden/logins`. The lock is held while the next response is computed.
     pub(super) logins: tokio::sync::Mutex<Option<Tried>>,
     /// Held while this member's profile is collected.
@@ -69,6 +71,7 @@ impl Shared {
         Self {
             state,
             allowlist: watch::Sender::new(Arc::new(allowlist)),
+            certificate_end: watch::Sender::new(None),
             logins: tokio::sync::Mutex::new(None),
             databases: tokio::sync::Mutex::default(),
             heartbeats: Arc::new(Semaphore::new(heartbeats::CONNECTIONS_MAX)),

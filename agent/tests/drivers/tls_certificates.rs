@@ -4,7 +4,7 @@
 use crate::pki::{Pki, text};
 use garden_client::tls::{ClientTls, Trust, client_config, server_config};
 use garden_config::secret::Secret;
-use garden_config::{ServerTls, VerifyClient};
+use garden_config::{CertificateCheck, EtcdConfig, ServerTls, VerifyClient};
 use rustls::{ClientConfig, ServerConfig};
 use rustls_pki_types::ServerName;
 use std::path::PathBuf;
@@ -438,4 +438,34 @@ fn a_client_certificate_without_a_key_is_not_used() {
         .expect_err("the file is missing")
         .to_string();
     assert!(problem.contains("/nowhere/ctl.crt"), "{problem}");
+}
+
+#[tokio::test]
+async fn each_check_of_etcds_certificate_can_be_switched_off() {
+    use CertificateCheck::{AlternativeName, AnyName, Chain, Nothing};
+    let pki = certificates("etcd-checks");
+    for (name, host, accepted) in [
+        ("ordinary", "localhost", [true, true, true, true]),
+        ("common-name", "localhost", [true, true, true, false]),
+        ("ordinary", "elsewhere", [true, true, false, false]),
+        ("self", "localhost", [true, false, false, false]),
+    ] {
+        for (check, accepted) in [Nothing, Chain, AnyName, AlternativeName]
+            .into_iter()
+            .zip(accepted)
+        {
+            let etcd = EtcdConfig {
+                cacert: Some(pki.certificate("ca")),
+                check,
+                ..EtcdConfig::default()
+            };
+            let client = client_config(&ClientTls::for_etcd(&etcd)).expect("a client");
+            let server = server_config(&serving(&pki, name, None)).expect("a server");
+            assert_eq!(
+                shake(client, server, host).await,
+                accepted,
+                "{name} at {host}, {check:?}"
+            );
+        }
+    }
 }

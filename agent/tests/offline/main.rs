@@ -3,6 +3,7 @@
 mod docs;
 mod fuzz;
 mod log_phrases;
+mod pg_hosts;
 mod program;
 mod rest_api;
 mod schema;

@@ -24,7 +24,7 @@ pub struct MemberRow {
     pub depth: usize,
     /// Host, with the port where that is needed to tell members apart.
     pub host: String,
-    /// `Leader`, `Standby Leader`, `Sync Standby`, `Quorum Standby` or `Replica`.
+    /// `Leader`, `Promoted`, `Standby Leader`, `Sync Standby`, `Quorum Standby` or `Replica`.
     pub role: String,
     /// The state that the member has published.
     pub state: String,
@@ -128,9 +128,9 @@ pub fn footer(view: &ClusterView, config: &ClusterConfig) -> Vec<String> {
     if let Some((request, at)) = request.and_then(|r| Some((r, r.scheduled_at.as_ref()?))) {
         let at = Stamp::parse(&at.text).map_or_else(|| at.text.clone(), |stamp| stamp.render('T'));
         lines.push(format!(" Switchover scheduled at: {at}"));
-        let names = [("from", &request.leader), ("to", &request.candidate)];
-        for (label, name) in names {
-            lines.extend(name.as_ref().map(|name| format!("{label:>24}: {name}")));
+        let leader = request.leader.as_ref().map(ToString::to_string);
+        for (label, name) in [("from", leader), ("to", request.target())] {
+            lines.extend(name.map(|name| format!("{label:>24}: {name}")));
         }
     }
     lines

@@ -348,7 +348,12 @@ impl World {
                     wait,
                     ..Default::default()
                 };
-                FailoverRecord::value_with(Some(&leader.as_str().into()), named, None, options)
+                let site = self
+                    .site_of(to)
+                    .filter(|_| named.is_none() && self.rng.u32(0..4) > 0);
+                let value =
+                    FailoverRecord::value_with(Some(&leader.as_str().into()), named, None, options);
+                FailoverRecord::in_site(value, site.as_deref())
             }
         };
         self.write_request(value);

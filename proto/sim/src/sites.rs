@@ -1,10 +1,11 @@
 //! Clusters in two sites. The machines with even numbers are in one, and etcd is in neither.
 
-use crate::faults::Kind;
+use crate::faults::{Fault, Kind};
 use crate::run::presets::{DEFAULTS, Preset, USUAL};
 use crate::run::{Plan, Shape};
 use crate::world::World;
 use proto::config::CrossSite;
+use proto::core::seen::{Job, StopReason};
 
 pub const PREFER_REMOTE: Preset = Preset {
     name: "prefer_remote",
@@ -17,6 +18,40 @@ pub const REMOTE_ONLY: Preset = Preset {
     dynamic: r#"{"synchronous_cross_site": "remote_only"}"#,
     ..USUAL
 };
+
+pub const PREFER_LOCAL: Preset = Preset {
+    name: "prefer_local",
+    dynamic: r#"{"synchronous_cross_site": "prefer_local"}"#,
+    ..USUAL
+};
+
+pub const LOCAL_ONLY: Preset = Preset {
+    name: "local_only",
+    dynamic: r#"{"synchronous_cross_site": "local_only"}"#,
+    ..USUAL
+};
+
+pub const BALANCED: Preset = Preset {
+    name: "balanced",
+    dynamic: r#"{"synchronous_cross_site": "balanced"}"#,
+    ..USUAL
+};
+
+pub const ANY_SITE: Preset = Preset {
+    name: "any site",
+    dynamic: r#"{"synchronous_cross_site": "any"}"#,
+    ..USUAL
+};
+
+/// A preset for each value of the setting.
+pub const PRESETS: [&Preset; 6] = [
+    &PREFER_REMOTE,
+    &REMOTE_ONLY,
+    &PREFER_LOCAL,
+    &LOCAL_ONLY,
+    &BALANCED,
+    &ANY_SITE,
+];
 
 impl Plan {
     /// One of `one_in` synchronous clusters with the default settings gets sites, and perhaps a fourth member.
@@ -34,6 +69,25 @@ impl Plan {
         self.shape.preset = Some(if only { &REMOTE_ONLY } else { &PREFER_REMOTE });
         self.shape.strict |= only && rng.bool();
         self.shape.rewind = true;
+        if only && !wants_two && rng.bool() {
+            // Each site needs a standby besides the leader.
+            self.shape.nodes = self.shape.nodes.max(4);
+            self.shape.preset = Some(&LOCAL_ONLY);
+        } else if !only {
+            let presets = [&PREFER_REMOTE, &PREFER_LOCAL, &BALANCED, &ANY_SITE];
+            self.shape.preset = rng.choice(presets);
+        }
+        self
+    }
+
+    /// One of `one_in` running clusters gets one more switchover without a candidate, which mostly names a site.
+    pub fn with_switchover(mut self, one_in: u64) -> Self {
+        let rng = &mut fastrand::Rng::with_seed(self.seed ^ 0x5_517e);
+        if rng.u64(0..one_in) == 0 && !self.birth && self.shape.nodes > 1 {
+            let window = self.faults.iter().map(|fault| fault.at).max().unwrap_or(0);
+            let fault = Fault::random(rng, Kind::Switchover, self.shape.nodes, window);
+            self.faults.push(fault);
+        }
         self
     }
 
@@ -54,10 +108,10 @@ impl World {
         has_sites.then(|| ["east", "west"][n % 2].into())
     }
 
-    fn commits_need_both_sites(&self) -> bool {
-        self.config.synchronous_cross_site == CrossSite::RemoteOnly
-            && self.config.is_synchronous()
-            && self.config.synchronous_mode_strict
+    /// The setting, if the cluster is in strict mode.
+    fn binding_setting(&self) -> Option<CrossSite> {
+        let is_strict = self.config.is_synchronous() && self.config.synchronous_mode_strict;
+        is_strict.then_some(self.config.synchronous_cross_site)
     }
 
     /// Whether the sites of the `fit` members allow commits.
@@ -66,11 +120,57 @@ impl World {
             let pg = &self.nodes[n].pg;
             pg.writable() || pg.conn.is_some() || !self.has_diverged(n)
         };
-        !self.commits_need_both_sites()
-            || (0..2).all(|site| fit.iter().any(|n| n % 2 == site && serves(*n)))
+        let serving = |site| fit.iter().filter(|n| *n % 2 == site && serves(**n)).count();
+        match self.binding_setting() {
+            Some(CrossSite::RemoteOnly) => (0..2).all(|site| serving(site) > 0),
+            // L13: the primary needs a neighbour, and without a primary any of them may be elected.
+            Some(CrossSite::LocalOnly) => {
+                let primary = fit.iter().find(|n| self.nodes[**n].pg.writable());
+                let mut leaders = fit.iter().filter(|n| primary.is_none_or(|it| it == *n));
+                leaders.all(|n| serving(n % 2) > 1)
+            }
+            _ => true,
+        }
     }
 
-    /// S25: another site has the commit that `n` acknowledges.
+    /// Fails the run if a leader stops for a switchover to a site, and its candidate is elsewhere.
+    pub(crate) fn check_requested_site(&mut self, n: usize, job: &Job) {
+        let agent = self.agent(n);
+        let request = agent
+            .o
+            .dcs
+            .view
+            .as_ref()
+            .and_then(|view| view.failover.as_ref());
+        let (
+            Job::Stop {
+                why: StopReason::Switchover,
+                ..
+            },
+            Some(request),
+            Some(handover),
+        ) = (job, request, &agent.m.handover)
+        else {
+            return;
+        };
+        let is_its = request.modified == handover.request;
+        let Some(site) = request.site.clone().filter(|_| is_its) else {
+            return;
+        };
+        let candidate = handover.candidate.as_ref().and_then(crate::shell::index_of);
+        self.trace.reach("switchover-to-a-site");
+        if candidate
+            .and_then(|candidate| self.site_of(candidate))
+            .as_ref()
+            != Some(&site)
+        {
+            self.fail(format!(
+                "n{n} stops for a switchover to site {site}, with the candidate {candidate:?}"
+            ));
+        }
+    }
+
+    /// S25: another site has the commit that `n` acknowledges. Under strict `local_only`, a neighbour has it.
     pub(crate) fn check_other_site(&mut self, n: usize, commit: usize) {
         use Kind::*;
         // The names were not chosen under this setting, or the disk that had the commit is gone.
@@ -84,15 +184,19 @@ impl World {
             OlderDisk,
             OlderData,
         ];
-        if !self.commits_need_both_sites() || self.faults.iter().any(|f| excuses.contains(&f.kind))
-        {
+        let (site, who) = match self.binding_setting() {
+            Some(CrossSite::RemoteOnly) => ((n + 1) % 2, "other site"),
+            Some(CrossSite::LocalOnly) => (n % 2, "neighbour"),
+            _ => return,
+        };
+        if self.faults.iter().any(|f| excuses.contains(&f.kind)) {
             return;
         }
         let place = (self.commits[commit].branch, self.commits[commit].lsn);
-        if !(0..self.nodes.len()).any(|m| m % 2 != n % 2 && self.node_holds(m, place)) {
+        if !(0..self.nodes.len()).any(|m| m != n && m % 2 == site && self.node_holds(m, place)) {
             let name = &self.names[n];
             self.fail(format!(
-                "S25: {name} acknowledged commit {commit}, which no other site has"
+                "S25: {name} acknowledged commit {commit}, which no {who} has"
             ));
         }
     }

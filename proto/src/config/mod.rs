@@ -50,6 +50,12 @@ pub enum CrossSite {
     PreferRemote,
     /// Only standbys in other sites become synchronous.
     RemoteOnly,
+    /// Standbys in the leader's site are synchronous. Remote ones fill in while too few of those keep up.
+    PreferLocal,
+    /// Only standbys in the leader's site become synchronous.
+    LocalOnly,
+    /// In mode `on`, the sites supply synchronous standbys in turn, the leader's site last.
+    Balanced,
 }
 
 impl CrossSite {
@@ -59,6 +65,11 @@ impl CrossSite {
     /// Reads a value; `None` if it is invalid.
     pub fn parse(value: &Value) -> Option<Self> {
         Self::deserialize(Value::from(value.as_str()?.to_lowercase())).ok()
+    }
+
+    /// Whether commits should wait for the leader's own site.
+    pub fn wants_local(self) -> bool {
+        matches!(self, Self::PreferLocal | Self::LocalOnly)
     }
 }
 
@@ -171,6 +182,17 @@ impl Reader<'_> {
         }
     }
 
+    /// The section `garden`. Patroni has one of its keys at the top level, which applies unless the section sets it.
+    fn garden(&self) -> Value {
+        const SHARED: &str = "manage_synchronized_standby_slots";
+        let section = self.0.get("garden").and_then(Value::as_object);
+        let mut section = section.cloned().unwrap_or_default();
+        if let Some(is_on) = self.choice(SHARED).filter(|_| is_missing(&section, SHARED)) {
+            section.insert(SHARED.into(), is_on.into());
+        }
+        section.into()
+    }
+
     fn use_slots(&self) -> bool {
         let value = self.0.get("postgresql").and_then(|p| p.get("use_slots"));
         value.and_then(parse_bool).unwrap_or(true)
@@ -224,7 +246,7 @@ impl ClusterConfig {
             standby_cluster,
             poolers: poolers::parse(doc, &mut notes),
             native: NativeConfig::parse(
-                doc.get("garden"),
+                Some(&read.garden()),
                 (timing.ttl(), read.choice("failsafe_mode") != Some(false)),
                 &mut notes,
             ),

@@ -23,6 +23,16 @@ pub struct StandbyCluster {
 }
 
 impl StandbyCluster {
+    /// Whether `host` and `port` list this server. A single port applies to all hosts.
+    pub fn names_server(&self, host: &str, port: u16) -> bool {
+        let hosts = self.host.as_deref().unwrap_or_default().split(',');
+        let ports = self.port.as_deref().unwrap_or("5432").split(',').cycle();
+        let mut servers = hosts.zip(ports);
+        servers.any(|(its, at)| {
+            its.trim().trim_matches(['[', ']']) == host && at.trim().parse() == Ok(port)
+        })
+    }
+
     pub(super) fn parse(value: &Value) -> Option<Self> {
         let map = value.as_object()?;
         let text = |key: &str| match map.get(key)? {

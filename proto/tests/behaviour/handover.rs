@@ -181,3 +181,38 @@ fn only_the_first_request_for_an_acceptable_failover_waits_for_a_checkpoint() {
     let (repeated, _) = later(fresh(0), memory, Duration::ZERO).decide();
     assert_eq!(repeated.reason.rule(), "handover-stop");
 }
+
+/// node1 and node2 are in site a, and node3 is in site b.
+fn to_site(site: &str) -> Fixture {
+    let request = json!({"leader": "node1", "site": site}).to_string();
+    let members = [("node1", "a"), ("node2", "a"), ("node3", "b")];
+    asked(&request, json!({})).with(|scene| {
+        for (name, site) in members {
+            let is_its = |(key, _): &&mut (String, String)| *key == format!("members/{name}");
+            let (_, value) = scene.keys.iter_mut().find(is_its).expect("a member");
+            *value = value.replacen('{', &format!(r#"{{"site":"{site}","#), 1);
+        }
+        if let Sql::Sample(sample) = &mut scene.o.postgres.sql {
+            let sender = |name: &str| WalSender {
+                application_name: name.into(),
+                flush_lsn: Lsn(100),
+                ..WalSender::default()
+            };
+            sample.wal_senders = vec![sender("node2"), sender("node3")];
+        }
+    })
+}
+
+#[test]
+fn a_switchover_to_a_site_names_a_member_of_that_site() {
+    let (_, memory) = to_site("b").decide();
+    assert_eq!(memory.candidate(), Some(&"node3".into()));
+}
+
+#[test]
+fn a_switchover_to_a_site_without_a_candidate_is_refused_before_anything_is_stopped() {
+    let (decision, memory) = to_site("c").decide();
+    assert_eq!(decision.reason.rule(), "handover-refused");
+    let why = &memory.leader_request.refused().expect("a reason").why;
+    assert!(why.contains("node3 is not in site c"), "{why}");
+}

@@ -498,9 +498,9 @@ fn with_equal_positions_the_standby_in_the_leaders_site_wins() {
     };
     assert_eq!(rule("west", json!({}), 1), "race-claim");
     assert_eq!(rule("east", json!({}), 1), "race-not-best");
-    assert_eq!(rule("east", json!({}), 10), "race-claim");
+    assert_eq!(rule("east", json!({}), 17), "race-claim");
     let preferred = json!({"failover_priority": 2});
-    assert_eq!(rule("east", preferred, 1), "race-claim");
+    assert_eq!(rule("east", preferred, 16), "race-not-best");
 }
 
 /// A diverged standby keeps running while it waits for this checkpoint, so it never becomes synchronous before it.
@@ -549,4 +549,25 @@ fn a_server_that_the_guardian_has_refused_is_stopped_except_in_pause() {
         );
         assert_eq!(unguarded(paused()).job().1, None);
     }
+}
+
+/// Patroni's members learn the last leader's site from there.
+#[test]
+fn the_leader_keeps_its_site_in_status() {
+    let written = |site: Option<&str>| {
+        let leader = scene("node1", json!({}), json!({}))
+            .key("status", Some(r#"{"optime":100,"current_site":"east"}"#))
+            .with(|scene| scene.s.site = site.map(Into::into));
+        let of_status = |action| match action {
+            Action::Write {
+                task: Task::Status,
+                txn,
+            } => Some(format!("{:?}", txn.then)),
+            _ => None,
+        };
+        let mut actions = leader.decide().0.actions.into_iter();
+        actions.find_map(of_status).expect("a write")
+    };
+    assert!(written(Some("west")).contains(r#"current_site\":\"west"#));
+    assert!(!written(None).contains("current_site"));
 }

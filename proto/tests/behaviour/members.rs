@@ -349,3 +349,29 @@ fn an_old_primary_that_cannot_log_in_to_the_leader_runs_without_a_stream() {
     let (_, later) = returns("[]", silent);
     assert_eq!(later.job(), ("check-lineage".into(), None));
 }
+
+#[test]
+fn a_new_leader_wakes_only_the_patroni_members_that_stream_from_it() {
+    let ours = json!({"garden": {"protocol": 1, "record": true, "fence": true}});
+    let tagged = |tags: Value| json!({"tags": tags});
+    let mut view = ClusterView::default();
+    for (name, mut record) in [
+        ("leader", json!({})),
+        ("plain", json!({})),
+        ("ours", ours),
+        ("archive", tagged(json!({"nostream": true}))),
+        ("cascading", tagged(json!({"replicatefrom": "plain"}))),
+        ("orphan", tagged(json!({"replicatefrom": "gone"}))),
+    ] {
+        record["api_url"] = name.into();
+        let entry = proto::dcs::MemberEntry {
+            record: proto::dcs::MemberRecord::parse(&record.to_string()).expect("a member"),
+            lease: LeaseId(1),
+            modified: Revision(1),
+        };
+        view.members.insert(name.into(), entry);
+    }
+    let leader = "leader".into();
+    let woken = proto::core::judge::cascade::patroni_followers(&view, &leader);
+    assert_eq!(Vec::from_iter(woken), ["orphan", "plain"]);
+}

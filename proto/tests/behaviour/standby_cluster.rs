@@ -90,3 +90,36 @@ fn a_standby_leader_whose_rewind_failed_keeps_its_data() {
     });
     assert_eq!(leader.job(), ("diverged".into(), None));
 }
+
+/// The lock of a paused standby cluster has expired.
+fn paused_without_leader(me: &str, tags: Value) -> Fixture {
+    let mut dynamic = far();
+    dynamic["pause"] = true.into();
+    scene(me, dynamic, tags).key("leader", None)
+}
+
+#[test]
+fn in_pause_only_the_member_that_follows_the_source_takes_the_lock_again() {
+    let leader = || paused_without_leader("node1", json!({}));
+    let restarted = |host: &str| {
+        leader().with(|scene| {
+            scene.o.postgres.conf = None;
+            sample(scene).receiver.get_or_insert_default().sender = Some((host.into(), 5432));
+        })
+    };
+    assert_eq!(leader().job().0, "race-claim");
+    assert_eq!(restarted("far").job().0, "race-claim");
+    let others = [
+        restarted("node2"),
+        paused_without_leader("node2", json!({})),
+        paused_without_leader("node1", json!({"nostream": true})),
+        leader().key("initialize", Some("7")),
+        leader().key(
+            "failover",
+            Some(r#"{"leader": "node1", "member": "node2"}"#),
+        ),
+    ];
+    for (index, scene) in others.iter().enumerate() {
+        assert_ne!(scene.job().0, "race-claim", "{index}");
+    }
+}

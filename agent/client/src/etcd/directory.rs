@@ -3,7 +3,7 @@
 use super::error::{EtcdError, Fault};
 use super::login::Login;
 use super::srv::Srv;
-use crate::tls::{ClientFiles, ClientTls, Trust};
+use crate::tls::{ClientFiles, ClientTls};
 use etcd_client::ResponseHeader;
 use garden_config::EtcdConfig;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -214,17 +214,10 @@ fn is_address(url: &str) -> bool {
 /// the `cert` file must also contain the private key. The files are read here, so that a missing
 /// file is noticed at startup and not at the first failover.
 fn files(config: &EtcdConfig) -> Result<ClientFiles, EtcdError> {
-    let certificate = match (&config.cert, &config.key) {
-        (Some(certificate), key) => Some((certificate.clone(), key.clone())),
-        (None, Some(_)) => return Err(EtcdError::KeyWithoutCert),
-        (None, None) => None,
-    };
-    let tls = ClientTls {
-        trust: config.cacert.clone().map_or(Trust::System, Trust::Ca),
-        any_host_name: false,
-        certificate,
-        key_password: None,
-    };
+    if config.cert.is_none() && config.key.is_some() {
+        return Err(EtcdError::KeyWithoutCert);
+    }
+    let tls = ClientTls::for_etcd(config);
     Ok(ClientFiles::new("etcd3", tls, vec![b"h2".to_vec()])?)
 }
 

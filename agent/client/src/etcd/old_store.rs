@@ -8,7 +8,7 @@
 use super::directory::Directory;
 use super::error::EtcdError;
 use crate::http::{HttpClient, HttpError, HttpOptions, HttpResponse};
-use crate::tls::{ClientTls, TlsError, Trust};
+use crate::tls::{ClientTls, TlsError};
 use garden_config::EtcdConfig;
 use hyper::Method;
 use proto::dcs::{Key, Keyspace};
@@ -77,12 +77,7 @@ impl OldStore {
     /// No endpoint is configured, or a TLS file cannot be used.
     pub fn new(config: &EtcdConfig, keyspace: Keyspace) -> Result<Self, OldStoreError> {
         let servers = Arc::new(Directory::new(config, String::new())?);
-        let tls = ClientTls {
-            trust: config.cacert.clone().map_or(Trust::System, Trust::Ca),
-            any_host_name: false,
-            certificate: config.cert.clone().map(|cert| (cert, config.key.clone())),
-            key_password: None,
-        };
+        let tls = ClientTls::for_etcd(config);
         let authentication = config.username.clone().map(|user| {
             let password = config.password.clone().unwrap_or_default();
             (user, password)

@@ -103,7 +103,7 @@ fn build(tls: &ClientTls, protocols: &[Vec<u8>]) -> Result<Arc<ClientConfig>, Tl
 
 fn versions(tls: &ClientTls) -> Vec<Version> {
     let mut paths: Vec<&PathBuf> = Vec::new();
-    if let Trust::Ca(path) = &tls.trust {
+    if let Trust::Ca(path) | Trust::WithoutCommonName(Some(path)) = &tls.trust {
         paths.push(path);
     }
     if let Some((certificate, key)) = &tls.certificate {

@@ -25,7 +25,7 @@ pub use names::host_names;
 pub use revocation::RevocationFiles;
 
 use garden_config::secret::Secret;
-use garden_config::{CtlConfig, ServerTls, VerifyClient};
+use garden_config::{CertificateCheck, CtlConfig, EtcdConfig, ServerTls, VerifyClient};
 use provider::provider;
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, ServerConfig};
@@ -76,6 +76,8 @@ pub enum Trust {
     System,
     /// The CAs of a PEM file, or of all files of a directory.
     Ca(PathBuf),
+    /// These CAs, or else the system's, but no certificate that has the host only in its common name.
+    WithoutCommonName(Option<PathBuf>),
 }
 
 /// TLS of a client.
@@ -106,6 +108,20 @@ impl ClientTls {
     /// The settings for `gardenctl`.
     pub fn for_operator(ctl: &CtlConfig) -> Self {
         Self::of(ctl, !ctl.insecure)
+    }
+
+    /// The settings for connections to etcd.
+    pub fn for_etcd(etcd: &EtcdConfig) -> Self {
+        Self {
+            trust: match etcd.check {
+                CertificateCheck::Nothing => Trust::Anybody,
+                CertificateCheck::AlternativeName => Trust::WithoutCommonName(etcd.cacert.clone()),
+                _ => etcd.cacert.clone().map_or(Trust::System, Trust::Ca),
+            },
+            any_host_name: etcd.check == CertificateCheck::Chain,
+            certificate: etcd.cert.clone().map(|cert| (cert, etcd.key.clone())),
+            key_password: None,
+        }
     }
 
     fn of(ctl: &CtlConfig, verified: bool) -> Self {
@@ -151,19 +167,20 @@ pub fn client_config_checking(
     revocation: &RevocationFiles,
 ) -> Result<Arc<ClientConfig>, TlsError> {
     let provider = provider();
-    let verifier = match &tls.trust {
+    let mut verifier = match &tls.trust {
         Trust::Anybody => verify::Server::anybody(&provider),
-        Trust::System => {
+        Trust::System | Trust::WithoutCommonName(None) => {
             let anchors = rustls_native_certs::load_native_certs().certs;
             verify::Server::trusting(&provider, anchors, tls.any_host_name)?
         }
-        Trust::Ca(path) => {
+        Trust::Ca(path) | Trust::WithoutCommonName(Some(path)) => {
             let anchors = keys::anchors(path)?;
             let mut verifier = verify::Server::trusting(&provider, anchors, tls.any_host_name)?;
             verifier.revocation_lists = revocation.read();
             verifier
         }
     };
+    verifier.no_common_name = matches!(tls.trust, Trust::WithoutCommonName(_));
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .dangerous()

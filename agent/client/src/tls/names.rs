@@ -9,7 +9,11 @@ use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::GeneralName;
 
 /// Whether the certificate is valid for `host`.
-pub(super) fn is_for(certificate: &Certificate<'_>, host: &ServerName<'_>) -> bool {
+pub(super) fn is_for(
+    certificate: &Certificate<'_>,
+    host: &ServerName<'_>,
+    may_use_common_name: bool,
+) -> bool {
     let address = match host {
         ServerName::IpAddress(address) => Some(IpAddr::from(*address)),
         _ => None,
@@ -40,7 +44,9 @@ pub(super) fn is_for(certificate: &Certificate<'_>, host: &ServerName<'_>) -> bo
             return true;
         }
     }
-    !of_this_kind && common_name(certificate).is_some_and(|name| fits(name, &text))
+    may_use_common_name
+        && !of_this_kind
+        && common_name(certificate).is_some_and(|name| fits(name, &text))
 }
 
 /// Matches a host name against a certificate name. In `*.example.com`, the wildcard matches exactly one label.

@@ -131,6 +131,7 @@ pub(super) struct Server {
     provider: Arc<CryptoProvider>,
     accepted: Accepted,
     any_host_name: bool,
+    pub(super) no_common_name: bool,
     /// `None`: revocation is not checked.
     pub(super) revocation_lists: Option<Lists>,
 }
@@ -142,6 +143,7 @@ impl Server {
             provider: provider.clone(),
             accepted: Accepted::Any,
             any_host_name: true,
+            no_common_name: false,
             revocation_lists: None,
         }
     }
@@ -166,13 +168,14 @@ impl Server {
             provider: provider.clone(),
             accepted,
             any_host_name,
+            no_common_name: false,
             revocation_lists: None,
         })
     }
 
     /// Checks the host name by libpq's rules, for a certificate that `rustls` has refused.
     fn check_name(&self, leaf: &CertificateDer<'_>, host: &ServerName<'_>) -> Result<(), Error> {
-        let is_for = |certificate| names::is_for(&certificate, host);
+        let is_for = |certificate| names::is_for(&certificate, host, !self.no_common_name);
         if self.any_host_name || Certificate::read(leaf).is_ok_and(is_for) {
             Ok(())
         } else {

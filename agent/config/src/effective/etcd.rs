@@ -3,9 +3,9 @@
 use super::read::Section;
 use crate::error::ConfigError;
 use crate::secret::Secret;
-use crate::types::{EtcdConfig, EtcdSection};
-use crate::value::{HostPort, percent_decode, python_text, split_host_port, truthy};
-use serde_json::Value;
+use crate::types::{CertificateCheck, EtcdConfig, EtcdSection};
+use crate::value::{HostPort, parse_bool, percent_decode, python_text, split_host_port, truthy};
+use serde_json::{Map, Value};
 
 const PORT: u16 = 2379;
 
@@ -39,12 +39,44 @@ pub(super) fn build(top: &Section<'_>) -> Result<EtcdConfig, ConfigError> {
         cacert: section.path("cacert")?,
         cert: section.path("cert")?,
         key: section.path("key")?,
+        check: certificate_check(&section.map),
         compact: false,
     })
 }
 
+/// Only a value that is clearly false switches a check off.
+fn certificate_check(section: &Map<String, Value>) -> CertificateCheck {
+    let is_off = |key| section.get(key).and_then(parse_bool) == Some(false);
+    if is_off("verify") {
+        CertificateCheck::Nothing
+    } else if is_off("verify_hostname") {
+        CertificateCheck::Chain
+    } else if is_off("hostname_checks_common_name") {
+        CertificateCheck::AlternativeName
+    } else {
+        CertificateCheck::AnyName
+    }
+}
+
+/// The warning if a check of etcd's certificate is switched off.
+pub(crate) fn unchecked_certificate(local: &Map<String, Value>) -> Option<String> {
+    let name = ["etcd", "etcd3"]
+        .into_iter()
+        .find(|name| local.contains_key(*name))?;
+    let (key, who) = match certificate_check(local.get(name)?.as_object()?) {
+        CertificateCheck::Nothing => ("verify", "any server"),
+        CertificateCheck::Chain => ("verify_hostname", "any holder of a certificate from its CA"),
+        CertificateCheck::AnyName | CertificateCheck::AlternativeName => return None,
+    };
+    Some(format!(
+        "{name}.{key} is false, so {who} can pose as etcd and decide which member leads. Give etcd a certificate \
+         for its address, name the CA in {name}.cacert, and remove that key"
+    ))
+}
+
 /// The stores other than etcd, in Patroni's order. Patroni uses the first store that is configured.
-const OTHERS: [&str; 5] = ["consul", "exhibitor", "kubernetes", "raft", "zookeeper"];
+pub(crate) const OTHER_STORES: [&str; 5] =
+    ["consul", "exhibitor", "kubernetes", "raft", "zookeeper"];
 
 /// Selects the DCS section. Patroni uses the alphabetically first configured DCS. A DCS that sorts
 /// before etcd is therefore an error: the cluster may already exist there, and using etcd would
@@ -53,7 +85,7 @@ fn choose(top: &Section<'_>) -> Result<EtcdSection, ConfigError> {
     let has = |key: &str| top.map.contains_key(key);
     let has_etcd = has("etcd") || has("etcd3");
     let ours = if has("etcd") { "etcd" } else { "etcd3" };
-    for kind in OTHERS.into_iter().filter(|kind| has(kind)) {
+    for kind in OTHER_STORES.into_iter().filter(|kind| has(kind)) {
         if has_etcd && kind != "consul" {
             let origin = top.origin(kind);
             top.notes.push(format!(

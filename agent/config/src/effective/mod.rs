@@ -18,6 +18,7 @@ mod read;
 mod restapi;
 mod sections;
 
+pub(crate) use etcd::{OTHER_STORES, unchecked_certificate};
 pub use parameters::{CONTROLLED, RECOVERY, Rule, invalid_controlled};
 
 use super::env::GardenVariables;
@@ -81,6 +82,7 @@ pub(super) fn build(
         postgresql: postgres::build(&section("postgresql")?, dynamic, &scope)?,
         overrides: overrides::find(local, dynamic),
         unread_rules: notes.take_unread_rules(),
+        unused_values: notes.take_unused_values(),
         warnings: Vec::new(),
         name,
         scope,
@@ -148,15 +150,14 @@ fn namespace(top: &Section<'_>) -> Result<String, ConfigError> {
     Ok(namespace.map_or_else(|| NAMESPACE.to_owned(), |n| n.trim_matches('/').to_owned()))
 }
 
-/// Rejects a `citus` section with a group and a database. Such a section changes the cluster's key
+/// Rejects a `citus` section with a group and any database. Such a section changes the cluster's key
 /// paths in etcd, so ignoring it is not safe. An incomplete section is ignored, as in Patroni.
 fn refuse_citus(top: &Section<'_>) -> Result<(), ConfigError> {
     let Some(citus) = top.get("citus").and_then(Value::as_object) else {
         return Ok(());
     };
-    let complete = citus.get("group").is_some_and(Value::is_i64)
-        && citus.get("database").is_some_and(Value::is_string);
-    if complete {
+    let has = |key| !proto::config::is_missing(citus, key);
+    if has("group") && (has("database") || has("databases")) {
         return Err(ConfigError::Unsupported {
             origin: top.origin("citus"),
             key: String::from("citus"),

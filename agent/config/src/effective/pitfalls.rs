@@ -65,13 +65,15 @@ fn decimal_commas(pg: &PostgresConfig) -> impl Iterator<Item = String> {
     })
 }
 
-/// Warns of rules without effect: the agent writes `pg_hba.conf` and `pg_ident.conf` only at their default paths.
+/// Warns of rules without effect: the agent writes `pg_hba.conf`, `pg_ident.conf` and `pg_hosts.conf` only at their default paths.
 fn unwritten_rules(pg: &PostgresConfig) -> impl Iterator<Item = String> {
     let has_hba = pg.pg_hba.is_some() || !pg.pg_hba_by_role.is_empty();
     let has_ident = pg.pg_ident.is_some() || !pg.pg_ident_by_role.is_empty();
+    let has_hosts = pg.pg_hosts.is_some() || !pg.pg_hosts_by_role.is_empty();
     let files = [
         ("pg_hba", "hba_file", has_hba),
         ("pg_ident", "ident_file", has_ident),
+        ("pg_hosts", "hosts_file", has_hosts),
     ];
     files.into_iter().filter_map(|(key, parameter, has_rules)| {
         let path = pg.parameters.get(parameter)?.as_str()?;

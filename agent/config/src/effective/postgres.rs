@@ -27,12 +27,10 @@ pub(super) fn build(
     scope: &str,
 ) -> Result<PostgresConfig, ConfigError> {
     let (none, is_known) = (Map::new(), !dynamic.is_empty());
-    let dynamic = dynamic
-        .get("postgresql")
-        .and_then(Value::as_object)
-        .unwrap_or(&none);
-    let merged = merge(local, dynamic)?;
-    let section = &merged;
+    let name_at_source = crate::dynamic::name_at_source(dynamic);
+    let dynamic = dynamic.get("postgresql").and_then(Value::as_object);
+    let dynamic = dynamic.unwrap_or(&none);
+    let section = &merge(local, dynamic)?;
     let listen = listen(section)?;
     let listen_hosts = hosts(&listen);
     let data_dir = section
@@ -63,6 +61,9 @@ pub(super) fn build(
         pg_hba_by_role: lines_by_role(section, "pg_hba"),
         pg_ident: rules("pg_ident"),
         pg_ident_by_role: lines_by_role(section, "pg_ident"),
+        pg_hosts: rules("pg_hosts"),
+        pg_hosts_by_role: lines_by_role(section, "pg_hosts"),
+        name_at_source,
         recovery_conf: parameters::recovery_conf(section, recovery),
         // PostgreSQL resolves this path relative to the including file.
         custom_conf: section.text("custom_conf")?.map(PathBuf::from),

@@ -15,6 +15,8 @@ use std::path::PathBuf;
 pub(super) struct Notes {
     /// Warnings for the log.
     sentences: RefCell<Vec<String>>,
+    /// See [`crate::AgentConfig::unused_values`].
+    unused_values: RefCell<Vec<String>>,
     /// The keys of invalid access rules (`pg_hba`, `pg_ident`, `allowlist`); see [`crate::AgentConfig::unread_rules`].
     unread_rules: RefCell<Vec<String>>,
 }
@@ -26,6 +28,10 @@ impl Notes {
 
     pub(super) fn take_unread_rules(&self) -> Vec<String> {
         self.unread_rules.take()
+    }
+
+    pub(super) fn take_unused_values(&self) -> Vec<String> {
+        self.unused_values.take()
     }
 
     pub(super) fn into_inner(self) -> Vec<String> {
@@ -125,8 +131,11 @@ impl<'a> Section<'a> {
     /// Adds a warning that a value is invalid and is not used.
     pub(super) fn unusable(&self, key: &str, expected: &str, instead: &str) {
         let (origin, key) = (self.origin(key), self.key(key));
-        self.notes
-            .push(format!("{origin}: {key}: expected {expected}; {instead}"));
+        let note = format!("{origin}: {key}: expected {expected}; {instead}");
+        if !key.starts_with("bootstrap.") {
+            self.notes.unused_values.borrow_mut().push(note.clone());
+        }
+        self.notes.push(note);
     }
 
     /// Records that `pg_hba`, `pg_ident` or `allowlist` is invalid and unused, for the log and for `gardenctl doctor`.

@@ -217,7 +217,7 @@ fn current_name(legacy: &str) -> Option<&'static str> {
 }
 
 /// Whether the configuration consumes the variable, so that children must not see it.
-fn is_setting(name: &str) -> bool {
+pub(crate) fn is_setting(name: &str) -> bool {
     name == "PATRONI_CONFIGURATION" || keys::by_variable(name).is_some() || target(name).is_some()
 }
 
@@ -259,7 +259,9 @@ fn target(name: &str) -> Option<Target> {
     let (section, key) = lower.split_once('_')?;
     let kind = match (section, key) {
         ("etcd", "username" | "password" | "password_file") => Kind::Text,
+        ("etcd", "verify_hostname" | "hostname_checks_common_name") => Kind::Boolean,
         ("citus", "group") => Kind::Integer,
+        ("citus", "databases") => Kind::List,
         _ => generic(key)?,
     };
     Some(Target::new(&[section, key], kind))

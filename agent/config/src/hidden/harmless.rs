@@ -18,7 +18,7 @@ const KEYS: &[&str] = &[
     "postgresql.config_base_name", "postgresql.custom_conf", "postgresql.krbsrvname", "postgresql.name",
     "postgresql.basebackup", "postgresql.rewind", "*.create_replica_methods", "*.create_replica_method",
     "synchronous_mode", "slots", "permanent_slots", "permanent_replication_slots", "ignore_slots",
-    "standby_cluster.primary_slot_name", "garden.profile",
+    "standby_cluster.primary_slot_name", "standby_cluster.application_name", "standby_cluster.port", "synchronous_cross_site", "garden.profile",
     "garden.backup.repository", "garden.backup.stanza", "garden.backup.full", "garden.backup.incremental",
     "garden.backup.verify", "garden.backup.keep", "garden.backup.s3.endpoint", "garden.backup.s3.region",
     "garden.backup.s3.uri_style", "garden.backup.s3.ca_file", "garden.backup.s3.key_file",

@@ -284,6 +284,10 @@ impl Checker<'_> {
             Shape::Amount { min, max, unit } => {
                 in_range(parse_int(value, *unit).or(plain), *min, *max)
             }
+            Shape::Ports => {
+                in_range(plain, i64::MIN, 65_535)
+                    || value.as_str().is_some_and(crate::forms::are_ports)
+            }
             Shape::OneOf(words) => is_word(words, &python_text(value)),
             Shape::OneOfAnyCase(words) => is_word(words, &python_text(value).to_lowercase()),
             _ => return self.checked(path, value, shape),

@@ -34,6 +34,8 @@ pub(super) enum Shape {
         max: i64,
         unit: Option<&'static str>,
     },
+    /// A port as a number, or a text with ports that are separated by commas.
+    Ports,
     /// One of some words.
     OneOf(&'static [&'static str]),
     /// One of some words, in any case.
@@ -235,13 +237,8 @@ const PARAMETERS: &[Field] = &[
 /// `standby_cluster`. A separate check requires one of `host`, `port` and `restore_command`.
 const STANDBY: &[Field] = &[
     declared("host"),
-    may(
-        "port",
-        Shape::Integer {
-            min: i64::MIN,
-            max: 65_535,
-        },
-    ),
+    may("port", Shape::Ports),
+    declared("application_name"),
     declared("restore_command"),
     declared("primary_slot_name"),
     declared("create_replica_methods"),
@@ -263,6 +260,9 @@ pub(super) const ETCD: &[Field] = &[
     declared("cacert"),
     declared("cert"),
     declared("key"),
+    declared("verify"),
+    declared("verify_hostname"),
+    declared("hostname_checks_common_name"),
 ];
 
 /// The keys of `postgresql` that are checked before the search for PostgreSQL's programs.
@@ -301,6 +301,7 @@ pub(super) const POSTGRESQL_AFTER: &[Field] = &[
     may("parameters", Shape::Section(LOCAL_PARAMETERS)),
     declared("pg_hba"),
     declared("pg_ident"),
+    declared("pg_hosts"),
     may("pg_ctl_timeout", amount(0)),
     declared("use_pg_rewind"),
 ];

@@ -241,8 +241,8 @@ impl Cluster {
         };
         match role {
             Role::Leader => leader_unless(&[]),
-            Role::Primary => leader_unless(&["standby_leader"]),
-            Role::StandbyLeader => leader_unless(&["primary", "master"]),
+            Role::Primary => leader_unless(&["standby_leader", "promoted"]),
+            Role::StandbyLeader => leader_unless(&["primary", "master", "promoted"]),
             Role::Replica | Role::Standby => self.standbys().collect(),
             Role::Any => self.members().collect(),
         }

@@ -76,7 +76,7 @@ pub async fn switchover(session: &Session, args: Switchover) -> CtlResult<()> {
         Some(site) => Some(best_of_site(&cluster, site)?),
         None => args.candidate.clone(),
     };
-    let candidate = candidate(&cluster, Kind::Switchover, named, force)?;
+    let candidate = candidate(&cluster, Kind::Switchover, (named, None), force)?;
     examine(session, &mut cluster, candidate.as_deref(), &args).await?;
     let when = match (args.scheduled, force) {
         (Some(when), _) => when,
@@ -137,10 +137,15 @@ pub(super) async fn to_preferred(
     }
     let answer = ask(session, cluster, &request).await?;
     let (code, body) = (answer.status.as_u16(), answer.text());
+    let result = if is_undecided(&body) {
+        "result unknown"
+    } else {
+        "failed"
+    };
     Ok(match code == 200 && !body.contains(INSTEAD) {
         true => Ok(body),
         false => Err((
-            format!("Switchover failed, details: {code}, {body}"),
+            format!("Switchover {result}, details: {code}, {body}"),
             advice(cluster, &request, &body),
         )),
     })
@@ -221,7 +226,18 @@ pub async fn failover(session: &Session, args: Failover) -> CtlResult<()> {
     let scope = session.scope_or(args.cluster_name.as_deref())?;
     let cluster = members::read_and_show(session, scope, args.group).await?;
     let force = args.force.force;
-    let candidate = candidate(&cluster, Kind::Failover, args.candidate, force)?;
+    if let Some(site) = &args.site
+        && cluster
+            .members()
+            .all(|(_, record)| record.site != args.site)
+    {
+        return says(
+            format!("Site {site} does not exist in cluster {}", cluster.scope),
+            "`gardenctl list` shows the site of each member",
+        );
+    }
+    let wanted = (args.candidate, args.site.as_deref());
+    let candidate = candidate(&cluster, Kind::Failover, wanted, force)?;
     let name = candidate.as_deref().unwrap_or_default();
     // A member that is not in `/sync` may lack commits that were acknowledged.
     let asynchronous = cluster.config.is_synchronous() && !cluster.view.sync.involves(&name.into());
@@ -334,15 +350,17 @@ fn best_of_site(cluster: &Cluster, site: &str) -> CtlResult<String> {
     Ok(name.to_string())
 }
 
-/// Prompts for a candidate if none was named, and validates the candidate.
+/// Prompts for a candidate if none was named, only in `site` if there is one, and validates the candidate.
 fn candidate(
     cluster: &Cluster,
     kind: Kind,
-    named: Option<String>,
+    (named, site): (Option<String>, Option<&str>),
     force: bool,
 ) -> CtlResult<Option<String>> {
     let eligible = |(name, record): &(&MemberName, &MemberRecord)| {
-        Some(*name) != cluster.leader() && !Tags(record.tags.clone()).nofailover()
+        Some(*name) != cluster.leader()
+            && !Tags(record.tags.clone()).nofailover()
+            && (site.is_none() || record.site.as_deref() == site)
     };
     let names: Vec<&str> = cluster
         .members()
@@ -350,9 +368,12 @@ fn candidate(
         .map(|(name, _)| name.as_str())
         .collect();
     if names.is_empty() {
+        let place = site.map_or_else(String::new, |site| format!(" in site {site}"));
         return says(
             format!("No candidates found to {} to", kind.name()),
-            "there is no other member, or all have the tag nofailover: `gardenctl list` shows them",
+            format!(
+                "there is no other member{place}, or all have the tag nofailover: `gardenctl list` shows them"
+            ),
         );
     }
     let candidate = match (named, force) {
@@ -450,18 +471,23 @@ async fn go(
                 ));
             }
         }
+        _ if is_undecided(&body) => {
+            failed!("{title} result unknown, details: {code}, {body}");
+            console::hint(
+                "the request may still be executed: check the leader with `gardenctl list` before you repeat it",
+            );
+        }
         _ => {
             failed!("{title} failed, details: {code}, {body}");
-            if body.to_lowercase().contains("status unknown") {
-                console::hint(
-                    "the request may still be executed: check the leader with `gardenctl list` before you repeat it",
-                );
-            } else {
-                console::hint(&advice(cluster, &request, &body));
-            }
+            console::hint(&advice(cluster, &request, &body));
         }
     }
     Ok(())
+}
+
+/// Whether the agent has stopped waiting for the result.
+fn is_undecided(response: &str) -> bool {
+    response.to_lowercase().contains("status unknown")
 }
 
 /// Makes the request if no agent has taken it.
@@ -530,10 +556,17 @@ fn confirm_request(cluster: &Cluster, request: &OperatorRequest) -> CtlResult<()
     let (name, scope) = (request.kind.name(), &cluster.scope);
     let what = match &request.scheduled {
         Some(at) => format!("schedule {name} of cluster {scope} at {}", at.render('T')),
-        None => format!("{name} cluster {scope}"),
+        None => format!("perform {name} in cluster {scope}"),
     };
     let whom = cluster.leader().map_or_else(String::new, |leader| {
-        format!(", demoting current leader {leader}")
+        let site = |name: &str| cluster.member(name)?.1.site.as_deref();
+        let sites = site(leader.as_str()).zip(request.candidate.as_deref().and_then(site));
+        match sites.filter(|(old, new)| old != new) {
+            Some((old, new)) => format!(
+                ", demoting current leader {leader} in site {old} and switching to site {new}"
+            ),
+            None => format!(", demoting current leader {leader}"),
+        }
     });
     if confirm(&format!("Are you sure you want to {what}{whom}?"))? {
         return Ok(());

@@ -190,6 +190,7 @@ pub async fn demote(session: &Session, args: DemoteCluster) -> CtlResult<()> {
     };
     put("primary_slot_name", args.primary_slot_name);
     put("restore_command", args.restore_command);
+    put("application_name", args.application_name);
     let change = Change {
         verb: "demote",
         noun: "demotion",

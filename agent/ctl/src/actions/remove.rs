@@ -32,7 +32,7 @@ pub async fn remove(session: &Session, args: Remove) -> CtlResult<()> {
         _ => Screen::default(),
     };
     let layout = Layout::List(args.format);
-    sayn!("{}", members::members(&cluster, layout, false, screen));
+    sayn!("{}", members::members(&cluster, layout.into(), screen));
     if prompt("Please confirm the cluster name to remove", None)? != scope {
         return says("Cluster names specified do not match", AGAIN);
     }

@@ -10,6 +10,9 @@ pub struct List {
     pub cluster_names: Vec<String>,
     #[command(flatten)]
     pub group: Group,
+    /// Show only the members of this site
+    #[arg(long)]
+    pub site: Option<String>,
     /// Show all columns
     #[arg(short, long)]
     pub extended: bool,
@@ -240,6 +243,9 @@ pub struct Failover {
     /// The member to promote
     #[arg(long)]
     pub candidate: Option<String>,
+    /// Offer only the members of this site as candidates
+    #[arg(long, conflicts_with = "candidate")]
+    pub site: Option<String>,
     /// Skip the check that the last leader cannot accept writes. Use only if its PostgreSQL is down and stays down
     #[arg(long)]
     pub old_primary_is_down: bool,
@@ -392,6 +398,9 @@ pub struct DemoteCluster {
     /// Replication slot on the primary of the other cluster
     #[arg(long)]
     pub primary_slot_name: Option<String>,
+    /// Name under which the standby leader connects to the other cluster. Default: standby_leader/MEMBER
+    #[arg(long, value_name = "NAME")]
+    pub application_name: Option<String>,
     #[command(flatten)]
     pub force: Force,
 }

@@ -34,12 +34,35 @@ pub enum Layout {
     Topology,
 }
 
+/// Which members and columns are shown, and how.
+#[derive(Clone, Copy, Debug)]
+pub struct Shown<'a> {
+    layout: Layout,
+    /// Also the columns without a value.
+    extended: bool,
+    /// Only the members of this site.
+    site: Option<&'a str>,
+}
+
+impl From<Layout> for Shown<'_> {
+    fn from(layout: Layout) -> Self {
+        Self {
+            layout,
+            extended: false,
+            site: None,
+        }
+    }
+}
+
 /// `list`.
 pub async fn list(session: &Session, args: List) -> CtlResult<()> {
-    let (layout, extended) = (Layout::List(args.format), args.extended);
+    let shown = Shown {
+        layout: Layout::List(args.format),
+        extended: args.extended,
+        site: args.site.as_deref(),
+    };
     loop {
-        let (text, remarks) =
-            read(session, &args.cluster_names, args.group, layout, extended).await?;
+        let (text, remarks) = read(session, &args.cluster_names, args.group, shown).await?;
         if period(args.watch).is_some() {
             console::clear();
         }
@@ -58,7 +81,7 @@ pub async fn list(session: &Session, args: List) -> CtlResult<()> {
 pub async fn topology(session: &Session, args: Topology) -> CtlResult<()> {
     loop {
         let (names, layout) = (&args.cluster_names, Layout::Topology);
-        let (text, remarks) = read(session, names, args.group, layout, false).await?;
+        let (text, remarks) = read(session, names, args.group, layout.into()).await?;
         if period(args.watch).is_some() {
             console::clear();
         }
@@ -76,9 +99,9 @@ async fn read(
     session: &Session,
     named: &[String],
     group: Group,
-    layout: Layout,
-    extended: bool,
+    shown: Shown<'_>,
 ) -> CtlResult<(String, Vec<String>)> {
+    let layout = shown.layout;
     let configured: Vec<String> = session.scope().map(str::to_owned).into_iter().collect();
     let names = if named.is_empty() { &configured } else { named };
     if names.is_empty() {
@@ -88,7 +111,7 @@ async fn read(
     let (mut text, mut trouble) = (String::new(), Vec::new());
     for name in names {
         let cluster = session.look(name, group).await?;
-        text.push_str(&members(&cluster, layout, extended, Screen::of_output()));
+        text.push_str(&members(&cluster, shown, Screen::of_output()));
         if let Some(text) = crate::procedure::outage(&cluster).filter(|_| is_table(layout)) {
             trouble.push(text);
         } else if is_table(layout) {
@@ -132,7 +155,7 @@ fn period(watch: Watch) -> Option<Duration> {
 /// The table of the members with its footer, as other commands print it.
 pub fn table(cluster: &Cluster) -> String {
     let layout = Layout::List(Format::Pretty);
-    members(cluster, layout, false, Screen::of_output())
+    members(cluster, layout.into(), Screen::of_output())
 }
 
 /// Reads a cluster and prints its table of members, before a command changes the cluster.
@@ -145,11 +168,17 @@ pub async fn read_and_show(session: &Session, scope: &str, group: Group) -> CtlR
 }
 
 /// Renders the members in the given layout.
-pub fn members(cluster: &Cluster, layout: Layout, extended: bool, screen: Screen) -> String {
-    let rows = match layout {
+pub fn members(cluster: &Cluster, shown: Shown<'_>, screen: Screen) -> String {
+    let Shown {
+        layout,
+        extended,
+        site,
+    } = shown;
+    let mut rows = match layout {
         Layout::List(_) => cluster_table::rows(&cluster.view, &cluster.config),
         Layout::Topology => cluster_table::tree(&cluster.view, &cluster.config),
     };
+    rows.retain(|row| site.is_none() || row.site.as_deref() == site);
     let sheet = sheet(cluster, &rows, layout, extended);
     if let Layout::List(format) = layout
         && format != Format::Pretty
@@ -173,10 +202,18 @@ pub fn members(cluster: &Cluster, layout: Layout, extended: bool, screen: Screen
 
 fn caption(cluster: &Cluster) -> String {
     let (scope, identity) = (&cluster.scope, cluster_table::identity(&cluster.snapshot));
+    let site = only_site(cluster).map_or_else(String::new, |site| format!("Site: {site}, "));
     match cluster.group {
-        Some(group) => format!("Citus cluster: {scope} (group: {group}, {identity})"),
-        None => format!("Cluster: {scope} ({identity})"),
+        Some(group) => format!("{site}Citus cluster: {scope} (group: {group}, {identity})"),
+        None => format!("{site}Cluster: {scope} ({identity})"),
     }
+}
+
+/// The site of the members, if they all have the same one.
+fn only_site(cluster: &Cluster) -> Option<&str> {
+    let mut sites = cluster.members().map(|(_, record)| record.site.as_deref());
+    let first = sites.next()?;
+    first.filter(|_| sites.all(|site| site == first))
 }
 
 /// A column, and the function that computes its cell for a member.
@@ -189,7 +226,7 @@ fn sheet<'r>(cluster: &'r Cluster, rows: &'r [MemberRow], layout: Layout, extend
         let name = Column::left("Cluster");
         columns.push((name, Box::new(move |_| Value::from(scope.as_str()))));
     }
-    if rows.iter().any(|row| row.site.is_some()) {
+    if only_site(cluster).is_none() && cluster.members().any(|(_, it)| it.site.is_some()) {
         let site = |row: &MemberRow| Value::from(row.site.clone());
         columns.push((Column::left("Site"), Box::new(site)));
     }
@@ -318,7 +355,7 @@ fn details(rows: &[MemberRow]) -> String {
 /// How a cell is coloured.
 fn tone(column: &str, text: &str) -> Option<Tone> {
     match (column, text) {
-        ("Role", "Leader" | "Standby Leader") => Some(Tone::Strong),
+        ("Role", "Leader" | "Promoted" | "Standby Leader") => Some(Tone::Strong),
         ("State", "running" | "streaming") => Some(Tone::Good),
         ("State", "stopped" | "crashed" | "unknown" | SILENT) => Some(Tone::Bad),
         ("State", text) if text.ends_with("failed") => Some(Tone::Bad),

@@ -115,7 +115,8 @@ impl Health {
             let problem = match name == leader {
                 _ if !record.is_running() => Some("is not running"),
                 _ if is_busy => Some("is busy"),
-                true => (record.role.as_deref() == Some("replica")).then_some("is not promoted"),
+                true => matches!(record.role.as_deref(), Some("replica" | "promoted"))
+                    .then_some("is not promoted"),
                 false if is_delayed(cluster, name) => None,
                 false => (!follows(record, leading)).then_some("does not stream from the leader"),
             };
@@ -126,12 +127,12 @@ impl Health {
             }
         }
         let have = named_standbys(cluster).min(confirming(cluster, leader).unwrap_or(usize::MAX));
-        // Commits wait only for other sites, and a new leader may have fewer standbys there.
+        // Commits wait only for some sites, and a new leader may have fewer standbys there.
         let sites = Sites::of(&cluster.view, &cluster.config, leader);
-        let remote = sites.map(|sites| sites.remote_standbys().len());
+        let there = sites.map(|sites| sites.wanted_standbys(leader).len());
         let wanted = self
             .synchronous
-            .min(remote.filter(|n| *n > 0).unwrap_or(usize::MAX));
+            .min(there.filter(|n| *n > 0).unwrap_or(usize::MAX));
         (have < wanted).then(|| format!("{have} of {wanted} standbys are synchronous"))
     }
 }

@@ -1,4 +1,4 @@
-//! `pg_hba.conf` and `pg_ident.conf`: replaced as a whole by the configured lines, or left alone.
+//! `pg_hba.conf`, `pg_ident.conf` and `pg_hosts.conf`: replaced as a whole by the configured lines, or left alone.
 
 use garden_client::postgres::user_of;
 use garden_config::{ConfRole, Credentials, PostgresConfig};
@@ -21,6 +21,14 @@ pub fn ident(pg: &PostgresConfig, role: ConfRole) -> Option<String> {
     let by_role = pg.pg_ident_by_role.get(&role);
     is_managed(pg, "ident_file", "pg_ident.conf")
         .then(|| content(by_role, pg.pg_ident.as_ref()))
+        .flatten()
+}
+
+/// The content of `pg_hosts.conf`; `None` if the agent does not manage the file, or this version has none.
+pub fn hosts(pg: &PostgresConfig, role: ConfRole, version: u32) -> Option<String> {
+    let by_role = pg.pg_hosts_by_role.get(&role);
+    (version >= 19 && is_managed(pg, "hosts_file", "pg_hosts.conf"))
+        .then(|| content(by_role, pg.pg_hosts.as_ref()))
         .flatten()
 }
 

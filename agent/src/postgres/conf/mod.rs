@@ -197,6 +197,9 @@ pub async fn write(ctx: &PgContext, state: &ConfState) -> Result<Written, ConfEr
             None => None,
         };
         let mut written = write_files(&config, &state, (&server, &recovery), beside)?;
+        if let Some(text) = hba::hosts(pg, settings::conf_role(&state), version) {
+            written.changed |= replace(pg, &pg.config_dir.join("pg_hosts.conf"), &text)?;
+        }
         written.changed |= manages_names && remove_auto_sync_names(&config.postgresql)?;
         Ok(written)
     });

@@ -234,11 +234,12 @@ pub(crate) fn conninfo(
     Ok(words(&pairs))
 }
 
-/// A standby leader must not confirm commits for a member of its source that has the same name (guarantee S3). No member
+/// By default, a standby leader must not confirm commits for a member of its source that has the same name (guarantee S3). No member
 /// with a slash in its name is visible to a leader, and the slash comes before the point at which PostgreSQL truncates.
 fn application_name(config: &AgentConfig, upstream: &Upstream) -> String {
     match upstream {
-        Upstream::Remote { .. } => format!("standby_leader/{}", config.name),
+        Upstream::Remote { .. } => (config.postgresql.name_at_source.clone())
+            .unwrap_or_else(|| format!("standby_leader/{}", config.name)),
         Upstream::Member { .. } | Upstream::Voter { .. } | Upstream::None => config.name.clone(),
     }
 }

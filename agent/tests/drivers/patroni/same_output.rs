@@ -61,7 +61,7 @@ fn error_lines(outcome: &Outcome) -> Vec<&str> {
 /// Whether the output shows a failure after which `patronictl` exits with 0, and gardenctl with 1.
 fn shows_a_failure(args: &[&str], outcome: &Outcome) -> bool {
     let (out, err) = (&outcome.stdout, &outcome.stderr);
-    let texts = ["Failed: ", "failed, details: ", "Use --force"];
+    let texts = ["Failed: ", ", details: ", "Use --force"];
     let notes = ["nothing is done", "is not a replica", "was not carried out"];
     // The agents have refused, but the request was deleted in etcd.
     let recovered = args.contains(&"flush") && out.contains("Could not find any accessible member");
@@ -81,7 +81,18 @@ impl Comparison<'_> {
     async fn run(&self, args: &[&str], input: &str) {
         self.stage.put(&self.keys).await;
         self.stage.agents.asked();
-        let theirs = self.stage.run(self.patronictl, args, input);
+        let mut theirs = self.stage.run(self.patronictl, args, input);
+        // gardenctl has the texts of Patroni 5.
+        if theirs.stdout.contains("status unknown") {
+            theirs.stdout = (theirs.stdout).replace("failed, details", "result unknown, details");
+        }
+        for kind in ["switchover", "failover"] {
+            let (old, new) = (
+                format!("to {kind} cluster"),
+                format!("to perform {kind} in cluster"),
+            );
+            theirs.stdout = theirs.stdout.replace(&old, &new);
+        }
         let (their_asked, their_keys) = (self.asked(), self.values().await);
 
         self.stage.put(&self.keys).await;

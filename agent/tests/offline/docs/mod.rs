@@ -77,6 +77,7 @@ fn all_series() -> String {
         ..Default::default()
     };
     page + &garden_report::metrics::backups(&published, &state, to)
+        + &garden_report::metrics::certificate(&published, 0)
         + &garden_report::metrics::doctor::series(&published, &Default::default())
         + &garden_report::metrics::targets::series(&published, &Default::default())
 }

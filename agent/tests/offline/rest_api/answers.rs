@@ -49,6 +49,7 @@ async fn health_checks_match_anywhere_in_the_path_and_documents_at_its_beginning
         ("TRACE", "/patroni", 501),
         ("BREW", "/patroni", 501),
         ("POST", "/sigterm", 202),
+        ("POST", "/wakeup", 200),
         ("POST", "/reload", 202),
     ] {
         assert_eq!(server.code(method, target).await, code, "{method} {target}");

@@ -455,3 +455,32 @@ async fn an_encrypted_key_is_read_with_its_password() {
         "{wrong}"
     );
 }
+
+#[tokio::test]
+async fn the_metrics_have_the_expiry_of_the_certificate_only_with_tls() {
+    const SERIES: &str = "patroni_restapi_certificate_expiry{";
+    let folder = Folder::new();
+    let cert = self_signed(&folder, "one", |it| {
+        it.not_after = date_time_ymd(2100, 1, 1)
+    });
+    let secure = config(|c| tls(c, &cert, None, VerifyClient::None));
+    for (scheme, config, end) in [
+        ("https", secure, Some("4102444800")),
+        ("http", config(|_| ()), None),
+    ] {
+        let server = Server::start(config, RECORDS, leader).await;
+        let options = HttpOptions {
+            authentication: None,
+            tls: trusting(&cert.0),
+        };
+        let client = HttpClient::new(&options).expect("client");
+        let url = format!("{scheme}://127.0.0.1:{}/metrics", server.address.port());
+        let page = client
+            .request(Method::GET, &url, None, LIMIT)
+            .await
+            .expect("a page")
+            .text();
+        let line = page.lines().find(|line| line.starts_with(SERIES));
+        assert_eq!(line.and_then(|line| line.rsplit(' ').next()), end);
+    }
+}

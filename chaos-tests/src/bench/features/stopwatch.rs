@@ -109,7 +109,7 @@ impl<'a> Stopwatch<'a> {
         self.note(line, millis(began));
         // `patronictl` exits with 0 after a refusal.
         let output = String::from_utf8_lossy(&output);
-        let refusals = ["Failed: ", "failed, details: ", "No scheduled "];
+        let refusals = ["Failed: ", ", details: ", "No scheduled "];
         let is_refused = refusals.iter().any(|words| output.contains(words));
         ensure!(!is_refused, "{line}: {output}");
         Ok(())

@@ -241,7 +241,7 @@ impl<'c> Host<'c> {
             "it ended with {status}:\n{said}\n{output}"
         );
         // A pipe hides the exit status, and patronictl exits with 0 after a refusal.
-        let refused = output.contains("failed, details:") || output.contains("Failed:");
+        let refused = output.contains(", details:") || output.contains("Failed:");
         ensure!(!refused, "refused:\n{said}\n{output}");
         Ok(())
     }

@@ -61,6 +61,35 @@ fn a_standby_cluster_follows_is_promoted_and_follows_again() {
     });
 }
 
+#[test]
+fn a_source_that_waits_for_the_configured_name_gets_its_confirmations() {
+    cluster_test("standby_cluster_name", async {
+        let single = |dynamic: Value| {
+            let builder = Builder::from_environment()?.quick().etcds(1).members(1);
+            anyhow::Ok(builder.configure(|settings| {
+                settings.synchronous_mode = json!(false);
+                settings.dynamic = dynamic;
+            }))
+        };
+        let main = single(json!({}))?.start().await?;
+        main.settle(BOOTSTRAP_LIMIT).await?;
+        let primary = main.member(0)?;
+        let port = primary.postgres_port;
+        let follows = json!({"host": "127.0.0.1,127.0.0.1", "port": format!("1,{port}"), "application_name": "dr"});
+        let second = single(json!({"standby_cluster": follows}))?.start().await?;
+        let senders = "SELECT string_agg(application_name || ' ' || sync_state, ',') FROM pg_stat_replication";
+        primary.sql_until(senders, "dr async").await?;
+        let waits = json!({"postgresql": {"parameters": {"synchronous_standby_names": "dr"}}});
+        main.patch(waits).await?;
+        primary.sql_until(senders, "dr sync").await?;
+        primary.sql("CREATE TABLE confirmed ()").await?;
+        second
+            .patch(json!({"standby_cluster": {"application_name": "other"}}))
+            .await?;
+        primary.sql_until(senders, "other async").await
+    });
+}
+
 async fn everywhere(cluster: &Cluster, sql: &str, wanted: &str) -> Result<()> {
     for member in cluster.members() {
         member.sql_until(sql, wanted).await?;

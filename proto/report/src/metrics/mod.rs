@@ -120,6 +120,17 @@ pub fn page(
     page.text
 }
 
+/// The series of a member whose REST API has a certificate that is valid `until` this many seconds since 1970.
+pub fn certificate(published: &Published, until: u64) -> String {
+    let mut page = Page::new(published);
+    page.gauge(
+        "patroni_restapi_certificate_expiry",
+        "When the certificate of the REST API expires, in seconds since 1970. Only with TLS.",
+        until,
+    );
+    page.text
+}
+
 /// Escapes a label value, so that a quotation mark in a name cannot break the metrics format.
 fn escape(text: &str) -> String {
     text.replace('\\', "\\\\")

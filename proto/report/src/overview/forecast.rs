@@ -299,6 +299,7 @@ fn barred(verdict: &Verdict) -> Option<String> {
         | Verdict::HigherPriority { .. }
         | Verdict::LeaderIsAway { .. }
         | Verdict::PeerInLeadersSite { .. }
+        | Verdict::PeerInRequestedSite { .. }
         | Verdict::PeerReplays { .. }
         | Verdict::PeerIsFitter { .. }
         | Verdict::PeerIsSound { .. }

@@ -2,8 +2,7 @@
 
 use super::facts::is_streaming;
 use super::{EtcdState, Facts};
-use proto::core::judge::defaults::joined;
-use proto::core::judge::sites::Sites;
+use proto::core::judge::sites::{Sites, applies_setting};
 use proto::dcs::MemberRecord;
 
 /// Why commits wait for standbys.
@@ -13,13 +12,15 @@ pub enum Shortage {
     TooFew,
     /// None streams outside the leader's site.
     NoneRemote,
+    /// None streams in the leader's site.
+    NoneLocal,
     /// They confirm nothing.
     Silent,
 }
 
 /// Why commits hang, with that fact as a clause.
 pub(super) fn shortage(facts: &Facts) -> Option<(Shortage, String)> {
-    let lacking = no_remote_standby(facts).or_else(|| too_few_standbys(facts));
+    let lacking = no_wanted_standby(facts).or_else(|| too_few_standbys(facts));
     lacking.or_else(|| {
         let seconds = facts.report(facts.leader()?)?.commits_wait_seconds?;
         let fact = format!("commits have waited {seconds} s for the synchronous standbys");
@@ -27,19 +28,23 @@ pub(super) fn shortage(facts: &Facts) -> Option<(Shortage, String)> {
     })
 }
 
-fn no_remote_standby(facts: &Facts) -> Option<(Shortage, String)> {
-    let sites = Sites::of(&facts.view, &facts.config, facts.leader()?).filter(Sites::is_strict)?;
+fn no_wanted_standby(facts: &Facts) -> Option<(Shortage, String)> {
+    let sites = Sites::of(&facts.view, &facts.config, facts.leader()?).filter(Sites::is_binding)?;
     let applies = (facts.leader_record())
-        .is_some_and(|leader| leader.is_running() && joined::applies_defaults(leader));
+        .is_some_and(|leader| leader.is_running() && applies_setting(leader));
     let confirms = facts.standbys().any(|(name, record)| {
-        sites.is_remote(name.as_str()) && facts.view.sync.lists(name) && is_streaming(record)
+        sites.is_wanted(name.as_str()) && facts.view.sync.lists(name) && is_streaming(record)
     });
     (applies && !confirms && facts.etcd != EtcdState::Unavailable).then(|| {
+        let (shortage, setting, place) = match sites.setting().wants_local() {
+            true => (Shortage::NoneLocal, "local_only", "in"),
+            false => (Shortage::NoneRemote, "remote_only", "outside"),
+        };
         let fact = format!(
-            "commits wait, because synchronous_cross_site is remote_only in strict mode, and no synchronous standby outside site {} is streaming",
+            "commits wait, because synchronous_cross_site is {setting} in strict mode, and no synchronous standby {place} site {} is streaming",
             sites.home
         );
-        (Shortage::NoneRemote, fact)
+        (shortage, fact)
     })
 }
 

@@ -40,7 +40,7 @@ impl Role {
 
     fn of(facts: &Facts, name: &MemberName) -> Self {
         match member_role(&facts.view, &facts.config, name) {
-            "leader" => Self::Leader,
+            "leader" | "promoted" => Self::Leader,
             "standby_leader" => Self::StandbyLeader,
             "sync_standby" => Self::Synchronous,
             "quorum_standby" => Self::Quorum,

@@ -39,10 +39,15 @@ pub fn cluster_document(
     doc
 }
 
-/// `leader`, `standby_leader`, `sync_standby`, `quorum_standby` or `replica`.
+/// `leader`, `promoted`, `standby_leader`, `sync_standby`, `quorum_standby` or `replica`.
 pub fn member_role(view: &ClusterView, config: &ClusterConfig, name: &MemberName) -> &'static str {
     if view.leader_name() == Some(name) {
-        return if config.standby_cluster.is_some() {
+        return if view
+            .member(name)
+            .is_some_and(|it| it.role.as_deref() == Some("promoted"))
+        {
+            "promoted"
+        } else if config.standby_cluster.is_some() {
             "standby_leader"
         } else {
             "leader"
@@ -55,7 +60,7 @@ pub fn member_role(view: &ClusterView, config: &ClusterConfig, name: &MemberName
     }
 }
 
-/// The state of a leader whose PostgreSQL is still in recovery and takes no writes.
+/// The state of a leader whose PostgreSQL has not been told to promote yet.
 pub const PROMOTING: &str = "promoting";
 
 /// Whether the leader's PostgreSQL is still being promoted. Always false for Patroni, which publishes its new role
@@ -72,7 +77,7 @@ pub fn member_state<'r>(role: &str, record: &'r MemberRecord) -> &'r str {
         return PROMOTING;
     }
     let state = match &record.replication_state {
-        Some(_) if role != "leader" => &record.replication_state,
+        Some(_) if !matches!(role, "leader" | "promoted") => &record.replication_state,
         _ => &record.state,
     };
     state.as_deref().unwrap_or_default()
@@ -130,6 +135,9 @@ fn member(
     if let Some(scheduled) = &record.scheduled_restart {
         doc.insert("scheduled_restart".into(), scheduled.clone());
     }
+    if let Some(site) = &record.site {
+        doc.insert("site".into(), json!(site));
+    }
     if !record.tags.is_empty() {
         doc.insert("tags".into(), Value::Object(record.tags.clone()));
     }
@@ -169,8 +177,8 @@ fn scheduled_switchover(view: &ClusterView) -> Option<Map<String, Value>> {
     if let Some(leader) = &request.leader {
         doc.insert("from".into(), json!(leader));
     }
-    if let Some(candidate) = &request.candidate {
-        doc.insert("to".into(), json!(candidate));
+    if let Some(target) = request.target() {
+        doc.insert("to".into(), json!(target));
     }
     Some(doc)
 }
@@ -242,6 +250,33 @@ mod tests {
     }
 
     #[test]
+    fn the_role_promoted_is_shown_with_the_state_of_postgresql() {
+        let member = r#"{"state":"running","role":"promoted","replication_state":"streaming",
+            "garden":{"protocol":1,"record":true,"fence":true}}"#;
+        let shown = document(&[
+            ("leader", "a"),
+            ("members/a", member),
+            ("members/b", member),
+        ]);
+        assert!(
+            shown.contains(r#""a", "role": "promoted", "state": "running""#),
+            "{shown}"
+        );
+        assert!(shown.contains(r#""b", "role": "replica""#), "{shown}");
+    }
+
+    #[test]
+    fn sites_of_members_and_of_a_scheduled_switchover_are_shown() {
+        let request = r#"{"leader":"a","site":"west","scheduled_at":"2030-01-01T00:00:00+00:00"}"#;
+        let shown = document(&[("failover", request), ("members/a", r#"{"site":"east"}"#)]);
+        assert!(shown.contains(r#""site": "east""#), "{shown}");
+        assert!(
+            shown.contains(r#""from": "a", "to": "site west""#),
+            "{shown}"
+        );
+    }
+
+    #[test]
     fn a_leader_whose_server_is_in_recovery_is_promoting() {
         let state = |role: &str, ours: &str| {
             let member = format!(r#"{{"state":"running","role":"{role}"{ours}}}"#);
@@ -251,7 +286,6 @@ mod tests {
         };
         let ours = r#","garden":{"protocol":1,"record":true,"fence":true}"#;
         assert_eq!(state("replica", ours), "promoting");
-        assert_eq!(state("promoted", ours), "promoting");
         assert_eq!(state("primary", ours), "running");
         assert_eq!(
             state("replica", ""),

@@ -93,7 +93,13 @@ pub fn refresh(view: &mut ClusterView, answers: &BTreeMap<MemberName, Answer>) -
         };
         match answer {
             Answer::Status(status) => {
+                let published = entry.record.role.take();
                 read(&mut entry.record, status);
+                // The status document calls a server a replica until its promotion has ended.
+                let roles = (published.as_deref(), entry.record.role.as_deref());
+                if leader.as_ref() == Some(name) && roles == (Some("promoted"), Some("replica")) {
+                    entry.record.role = published;
+                }
                 heard.note(name, &peer::parse(status, |_| None));
                 if status.get("guardian_unfit") == Some(&Value::Bool(true)) {
                     heard.guardian_unfit.insert(name.clone());

@@ -158,6 +158,9 @@ fn put_member(doc: &mut Map<String, Value>, published: &Published) {
     if !tags.is_empty() {
         doc.insert("tags".into(), Value::Object(tags));
     }
+    if let Some(site) = &settings.site {
+        doc.insert("site".into(), json!(site));
+    }
     if let Some(id) = published.system_id {
         doc.insert("database_system_identifier".into(), json!(id.to_string()));
     }

@@ -53,6 +53,7 @@ impl World {
     pub fn start_job(&mut self, n: usize, job: Job) {
         self.tell(n, Tag::Job, || format!("start {}", job.label()));
         self.is_timely(n, &job);
+        self.check_requested_site(n, &job);
         let now = self.local(n);
         let agent = self.agent(n);
         if agent.job.is_some() {

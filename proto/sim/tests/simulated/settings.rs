@@ -41,6 +41,33 @@ fn a_standby_cluster_replaces_its_leader_and_takes_writes_only_after_its_promoti
     with_every_seed(plan(&faults), |o| o.promotions == 1 && o.acks > 0);
 }
 
+/// `/leader` expires while the standby leader cannot reach etcd.
+#[test]
+fn a_paused_standby_cluster_gets_its_leader_back() {
+    let shape = Shape {
+        native: false,
+        ..Shape::of(&STANDBY_CLUSTER, 3, "off")
+    };
+    let mut plan = Plan::written(shape, &[(Pause, 0, 0, 90_000), (CutEtcd, 0, 5_000, 45_000)]);
+    let leader = format!(" n{} ", plan.faults[1].node);
+    for seed in 0..5 {
+        plan.seed = seed;
+        let outcome = sim::run::run(&plan, &mut sim::run::Nursery::default(), true);
+        assert_eq!(outcome.failed, None);
+        let second = |line: &String| line.split('.').next()?.trim().parse::<u64>().ok();
+        let claims = outcome
+            .trace
+            .lines
+            .iter()
+            .filter(|line| line.contains("[race-claim]"));
+        let in_pause = Vec::from_iter(claims.filter(|line| second(line) < Some(90)));
+        assert!(
+            !in_pause.is_empty() && in_pause.iter().all(|line| line.contains(&leader)),
+            "{in_pause:?}"
+        );
+    }
+}
+
 #[test]
 fn a_member_leads_after_a_power_cut_during_a_batch_job() {
     let faults = [

@@ -6,7 +6,8 @@ use sim::effort::number;
 use sim::faults::Kind::{self, *};
 use sim::run::presets::Preset;
 use sim::run::{Nursery, Plan, Shape, run, shrink};
-use sim::sites::{PREFER_REMOTE, REMOTE_ONLY};
+use sim::sites::{ANY_SITE, LOCAL_ONLY, PREFER_LOCAL, PREFER_REMOTE, PRESETS, REMOTE_ONLY};
+use std::collections::BTreeMap;
 
 /// The leader and its neighbour.
 const HERE: [usize; 2] = [0, 2];
@@ -60,19 +61,62 @@ fn under_strict_remote_only_commits_wait_for_the_lost_site() {
     }
 }
 
+#[test]
+fn the_loss_of_a_neighbour_stops_commits_only_under_strict_local_only() {
+    let lost = [(PowerLoss, (2, 2), 0, 120_000)];
+    for sync in ["quorum", "on"] {
+        with_seeds(5, plan(&PREFER_LOCAL, sync, &lost), |run| {
+            run.promotions == 0 && run.pause < 6 * SEC
+        });
+        with_seeds(5, plan(&LOCAL_ONLY, sync, &lost), |run| {
+            run.promotions == 0 && run.pause >= 120 * SEC
+        });
+    }
+}
+
+#[test]
+fn a_switchover_to_a_site_ends_in_that_site() {
+    let mut switchovers = 0;
+    for seed in 0..10 {
+        let mut plan = plan(&ANY_SITE, "quorum", &[(Switchover, (0, 1), 0, 1)]);
+        plan.seed = seed;
+        let outcome = run(&plan, &mut Nursery::default(), false);
+        assert_eq!(outcome.failed, None, "seed {seed}");
+        let mut reached = outcome.trace.reached.iter();
+        if reached.any(|(what, _)| *what == "switchover-to-a-site") {
+            switchovers += 1;
+            let site = plan.faults[0].other % 2;
+            assert_eq!(outcome.leader.map(|n| n % 2), Some(site), "seed {seed}");
+        }
+    }
+    assert!(switchovers > 0);
+}
+
+/// The new leader inherits a `/sync` of two standbys, none of which is its neighbour.
+#[test]
+fn a_switchover_to_the_other_site_keeps_strict_local_only() {
+    for sync in ["quorum", "on"] {
+        let plan = plan(&LOCAL_ONLY, sync, &[(SwitchoverTo, (0, 1), 0, 1)]);
+        with_seeds(5, plan, |run| run.promotions == 1 && run.pause < 6 * SEC);
+    }
+}
+
 /// Random schedules, all in two sites. `SIM_FROM` and `SIM_RUNS` select others.
 #[test]
 fn random_schedules_pass() {
     let from = number("SIM_FROM").unwrap_or(0);
     let seeds = number("SIM_RUNS").map_or(sim::effort::seeds(300), |runs| from..from + runs);
     let (mut nursery, mut failures, mut count) = (Nursery::default(), Vec::new(), 0);
+    let mut reached = BTreeMap::new();
     for seed in seeds {
-        let plan = Plan::of_seed(seed).with_sites(1);
-        if ![Some(&PREFER_REMOTE), Some(&REMOTE_ONLY)].contains(&plan.shape.preset) {
+        let plan = Plan::of_seed(seed).with_sites(1).with_switchover(3);
+        if !PRESETS.map(Some).contains(&plan.shape.preset) {
             continue;
         }
         count += 1;
-        let Some(failure) = run(&plan, &mut nursery, false).new_failure() else {
+        let outcome = run(&plan, &mut nursery, false);
+        outcome.trace.add_to(&mut reached);
+        let Some(failure) = outcome.new_failure() else {
             continue;
         };
         if failures.len() < 5 {
@@ -82,6 +126,7 @@ fn random_schedules_pass() {
         }
         failures.push(format!("seed {seed}, {}: {failure}", plan.shape));
     }
-    println!("{count} schedules in two sites");
+    let to_a_site = reached.get("switchover-to-a-site").unwrap_or(&0);
+    println!("{count} schedules in two sites, with {to_a_site} switchovers to a site");
     assert!(failures.is_empty(), "{failures:#?}");
 }

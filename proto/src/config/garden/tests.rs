@@ -124,3 +124,15 @@ fn the_fencing_time_changes_only_the_takeover_wait() {
         assert_eq!((read.native, read.notes.len()), (expected, warnings));
     }
 }
+
+#[test]
+fn patronis_name_for_the_synchronized_slots_applies_unless_ours_is_set() {
+    let is_on = |top: Value, ours: Value| {
+        let key = "manage_synchronized_standby_slots";
+        let document = json!({key: top, "garden": {key: ours}});
+        let config = crate::config::ClusterConfig::parse(document.as_object().expect("a mapping"));
+        config.native.manage_synchronized_standby_slots
+    };
+    assert!(is_on(json!(true), Value::Null) && is_on(json!(false), json!(true)));
+    assert!(!is_on(json!(true), json!(false)) && !is_on(Value::Null, Value::Null));
+}

@@ -18,3 +18,20 @@ pub fn source(view: &ClusterView, member: &MemberName, tags: &Tags) -> Option<Me
     let mut above = std::iter::successors(Some(named.clone()), next).take(view.members.len() + 1);
     (!above.any(|name| name == *member)).then_some(named)
 }
+
+/// The REST URLs of the Patroni members that would stream directly from `leader`.
+pub fn patroni_followers<'v>(
+    view: &'v ClusterView,
+    leader: &MemberName,
+) -> impl Iterator<Item = &'v str> {
+    view.members.iter().filter_map(move |(name, entry)| {
+        let (member, tags) = (&entry.record, Tags(entry.record.tags.clone()));
+        let cascades =
+            source(view, name, &tags).is_some_and(|it| it != *leader && view.member(&it).is_some());
+        let follows = name != leader && !cascades && !tags.nostream();
+        member
+            .api_url
+            .as_deref()
+            .filter(|_| follows && member.capabilities.is_none())
+    })
+}

@@ -1,10 +1,11 @@
-//! `synchronous_cross_site`: which members are in another site than the leader, and whether commits reach one of them.
+//! `synchronous_cross_site`: which standbys the setting *wants*, and whether commits reach one of them. Those are the
+//! standbys in the leader's site under `prefer_local` and `local_only`, and otherwise those in other sites.
 //!
-//! A member without a `site` counts as local. For a leader without one, the setting has no effect.
+//! A member without a `site` is never wanted. For a leader without one, the setting has no effect.
 
-use super::standby_names::{parse_names, placeholder, render_names};
-use crate::config::{Choice, ClusterConfig, CrossSite, Tags};
-use crate::dcs::ClusterView;
+use super::standby_names::{Form, parse_names, placeholder, render_names};
+use crate::config::{Choice, ClusterConfig, CrossSite, SyncMode, Tags};
+use crate::dcs::{ClusterView, MemberRecord};
 use crate::ids::{MemberName, STRICT_PLACEHOLDER};
 
 /// The sites of a cluster, as its leader sees them.
@@ -23,10 +24,13 @@ impl<'a> Sites<'a> {
         config: &'a ClusterConfig,
         leader: &MemberName,
     ) -> Option<Self> {
-        if config.synchronous_cross_site == CrossSite::Any || !config.is_synchronous() {
-            return None;
-        }
-        let home = site_of(view, leader.as_str())?;
+        let applies = match config.synchronous_cross_site {
+            CrossSite::Any => false,
+            // Quorum mode lists every standby, so their order changes nothing.
+            CrossSite::Balanced => config.synchronous_mode == SyncMode::On,
+            _ => config.is_synchronous(),
+        };
+        let home = site_of(view, leader.as_str()).filter(|_| applies)?;
         Some(Self { view, config, home })
     }
 
@@ -35,63 +39,121 @@ impl<'a> Sites<'a> {
         site_of(self.view, standby).is_some_and(|site| site != self.home)
     }
 
-    /// Whether the setting is `remote_only`.
-    pub fn is_remote_only(&self) -> bool {
-        self.config.synchronous_cross_site == CrossSite::RemoteOnly
+    /// The site of the standby, if it has one.
+    pub fn site(&self, standby: &str) -> Option<&'a str> {
+        site_of(self.view, standby)
+    }
+
+    /// The value of the setting.
+    pub fn setting(&self) -> CrossSite {
+        self.config.synchronous_cross_site
+    }
+
+    /// Whether the standby is in a site that commits should wait for.
+    pub fn is_wanted(&self, standby: &str) -> bool {
+        match self.setting().wants_local() {
+            true => self.site(standby) == Some(self.home),
+            false => self.is_remote(standby),
+        }
+    }
+
+    /// Whether no other standby may fill in for the wanted ones.
+    pub fn is_exclusive(&self) -> bool {
+        matches!(self.setting(), CrossSite::RemoteOnly | CrossSite::LocalOnly)
+    }
+
+    /// Whether no commit may be acknowledged before a wanted standby has it.
+    pub fn is_binding(&self) -> bool {
+        self.is_exclusive() && self.config.synchronous_mode_strict
     }
 
     /// Whether no commit may be acknowledged before another site has it.
     pub fn is_strict(&self) -> bool {
-        self.is_remote_only() && self.config.synchronous_mode_strict
+        self.is_binding() && !self.setting().wants_local()
     }
 
     /// How many of these standbys a commit must wait for, so that one of them is remote.
     pub fn count_to_leave<'n>(&self, standbys: impl IntoIterator<Item = &'n String>) -> u32 {
-        let local = standbys.into_iter().filter(|name| !self.is_remote(name));
-        u32::try_from(local.count() + 1).unwrap_or(u32::MAX)
+        one_more_than(standbys.into_iter().filter(|name| !self.is_remote(name)))
     }
 
-    /// Whether these `synchronous_standby_names` let a commit be acknowledged that no other site has.
-    pub fn stay_at_home(&self, names: &str) -> bool {
+    /// How many of these standbys a commit must wait for, so that one of them is wanted.
+    pub fn count_to_reach<'n>(&self, standbys: impl IntoIterator<Item = &'n String>) -> u32 {
+        one_more_than(standbys.into_iter().filter(|name| !self.is_wanted(name)))
+    }
+
+    /// Whether these `synchronous_standby_names` let a commit be acknowledged that no wanted standby has.
+    pub fn are_bypassed(&self, names: &str) -> bool {
         let parsed = parse_names(names).unwrap_or_default();
-        parsed.names != [STRICT_PLACEHOLDER] && parsed.count < self.count_to_leave(&parsed.names)
+        parsed.names != [STRICT_PLACEHOLDER] && parsed.count < self.count_to_reach(&parsed.names)
     }
 
-    /// Guarantee S25: `names`, made as much stricter as strict `remote_only` requires. `/sync` stays true, because
-    /// standbys that satisfy the result also satisfy `names`.
+    /// Whether these `synchronous_standby_names` let a commit stay in the leader's site, against the setting.
+    pub fn stay_at_home(&self, names: &str) -> bool {
+        !self.setting().wants_local() && self.are_bypassed(names)
+    }
+
+    /// Guarantee S25: `names`, made as much stricter as strict `remote_only` or `local_only` requires. `/sync` stays
+    /// true, because standbys that satisfy the result also satisfy `names`.
     pub fn confine(&self, names: &str) -> String {
-        if !self.is_strict() || !self.stay_at_home(names) {
+        if !self.is_binding() || !self.are_bypassed(names) {
             return names.to_owned();
         }
         let parsed = parse_names(names).unwrap_or_default();
-        match parsed.names.iter().any(|name| self.is_remote(name)) {
+        match parsed.names.iter().any(|name| self.is_wanted(name)) {
             true => render_names(
                 &parsed.names,
-                self.count_to_leave(&parsed.names),
+                self.count_to_reach(&parsed.names),
                 parsed.form,
             ),
-            false => placeholder(),
+            // The count stays, so that it is never lower than what `/sync` says.
+            false => render_names(&[placeholder()], parsed.count, Form::First),
         }
     }
 
-    /// Whether the member becomes synchronous for a switchover to it, although it is in the leader's site.
+    /// Whether the member becomes synchronous for a switchover to it, although it is not wanted.
     pub fn admits(&self, candidate: &MemberName) -> bool {
         let member = self.view.member(candidate);
-        !self.is_remote(candidate.as_str())
+        !self.is_wanted(candidate.as_str())
             && member.is_some_and(|member| !Tags(member.tags.clone()).nosync())
     }
 
-    /// The members of other sites that commits should wait for, also those that are absent.
+    /// The members of other sites that commits could wait for, also those that are absent.
     pub fn remote_standbys(&self) -> Vec<MemberName> {
+        self.members(|name| self.is_remote(name))
+    }
+
+    /// The standbys of `leader` that commits should wait for, also those that are absent.
+    pub fn wanted_standbys(&self, leader: &MemberName) -> Vec<MemberName> {
+        self.members(|name| self.is_wanted(name) && name != leader.as_str())
+    }
+
+    fn members(&self, counts: impl Fn(&str) -> bool) -> Vec<MemberName> {
         let excludes = |choice: &Choice| {
-            *choice == Choice::NoSync || (*choice == Choice::NoFailover && !self.is_remote_only())
+            *choice == Choice::NoSync || (*choice == Choice::NoFailover && !self.is_exclusive())
         };
         let members = super::defaults::joined::current(self.view).into_iter();
         members
-            .filter(|(name, it)| self.is_remote(name.as_str()) && !it.choices.iter().any(excludes))
+            .filter(|(name, it)| counts(name.as_str()) && !it.choices.iter().any(excludes))
             .map(|(name, _)| name)
             .collect()
     }
+}
+
+fn one_more_than<T>(others: impl Iterator<Item = T>) -> u32 {
+    u32::try_from(others.count() + 1).unwrap_or(u32::MAX)
+}
+
+/// Whether the member applies `synchronous_cross_site` while it leads. Patroni does so since version 5.
+pub fn applies_setting(member: &MemberRecord) -> bool {
+    if member.capabilities.is_some() {
+        return super::defaults::joined::applies_defaults(member);
+    }
+    let major = member
+        .version
+        .as_deref()
+        .and_then(|it| it.split('.').next());
+    major.and_then(|major| major.parse::<u32>().ok()) >= Some(5)
 }
 
 /// The site that a member publishes, or had published when its key disappeared.

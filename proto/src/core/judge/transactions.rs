@@ -428,6 +428,7 @@ pub fn name_candidate(request: &FailoverRecord, candidate: &MemberName) -> Txn {
             )
         }
     };
+    let value = FailoverRecord::in_site(value, request.site.as_deref());
     let value = FailoverRecord::signed(value, request.by.as_deref());
     Txn::when(
         vec![Compare::Unchanged(Key::Failover, request.modified)],

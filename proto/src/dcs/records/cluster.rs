@@ -1,6 +1,6 @@
 //! The cluster-wide keys: `/initialize`, `/config`, `/status`.
 
-use super::{LogicalSlotRecord, LogicalSlotRecords, lsn, object};
+use super::{LogicalSlotRecord, LogicalSlotRecords, lsn, object, text};
 use crate::ids::{LeaseId, Revision, SystemId};
 use crate::wal::{Lsn, Timeline};
 use serde::{Deserialize, Serialize};
@@ -143,6 +143,9 @@ pub struct StatusRecord {
     /// The logical slots that outlast a change of leader. Patroni and version 0.5.0 erase this field when they lead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub logical_slots: Option<LogicalSlotRecords>,
+    /// The site of the leader. Unlike its member key, this outlasts the leader.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub current_site: Option<String>,
 }
 
 impl StatusRecord {
@@ -182,6 +185,7 @@ impl StatusRecord {
             slots,
             retain_slots,
             logical_slots: LogicalSlotRecord::parse_all(&map),
+            current_site: text(&map, "current_site"),
         })
     }
 
@@ -202,6 +206,9 @@ impl StatusRecord {
             let mut names = self.retain_slots.clone();
             names.sort();
             map.insert("retain_slots".into(), json!(names));
+        }
+        if let Some(site) = &self.current_site {
+            map.insert("current_site".into(), json!(site));
         }
         if let Some(slots) = &self.logical_slots {
             LogicalSlotRecord::write_all(slots, &mut map);

@@ -21,6 +21,9 @@ const DROP_SLOTS: &str = "drop_logical_slots";
 /// The field of [`FailoverRecord::accept_damage`], which Patroni ignores.
 const ACCEPT_DAMAGE: &str = "accept_damage";
 
+/// The field of [`FailoverRecord::site`].
+const SITE: &str = "site";
+
 /// The field of [`FailoverRecord::by`], which Patroni ignores.
 const BY: &str = "by";
 
@@ -47,6 +50,9 @@ pub struct FailoverRecord {
     pub leader: Option<MemberName>,
     /// The member that is to take over. Stored as `member`, called `candidate` in REST.
     pub candidate: Option<MemberName>,
+    /// The site in which the successor must be; switchovers only. It stays when the leader names its candidate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
     /// The scheduled time; switchovers only.
     pub scheduled_at: Option<Schedule>,
     /// The operator has confirmed that the last leader accepts no writes. Needed if the members
@@ -93,6 +99,7 @@ impl FailoverRecord {
         let drop_logical_slots = flag(DROP_SLOTS) == Some(true);
         let accept_damage = flag(ACCEPT_DAMAGE) == Some(true);
         let by = fields.as_ref().ok().and_then(|map| text(map, BY));
+        let site = fields.as_ref().ok().and_then(|map| text(map, SITE));
         let (leader, candidate, scheduled) = match fields {
             Ok(map) => (
                 text(&map, "leader"),
@@ -118,6 +125,7 @@ impl FailoverRecord {
             text,
         });
         Ok(Some(Self {
+            site: site.filter(|site| !site.is_empty() && leader.is_some()),
             leader,
             candidate,
             scheduled_at,
@@ -175,6 +183,24 @@ impl FailoverRecord {
     /// The value to write for a failover that is carried out although it could leave a second primary.
     pub fn overriding(candidate: &MemberName) -> String {
         json!({"member": candidate, OVERRIDE: true}).to_string()
+    }
+
+    /// Adds to the value of a switchover the site in which the successor must be.
+    pub fn in_site(value: String, site: Option<&str>) -> String {
+        let (Ok(mut map), Some(site)) = (object(&value), site) else {
+            return value;
+        };
+        map.insert(SITE.into(), json!(site));
+        Value::Object(map).to_string()
+    }
+
+    /// The candidate, or else the site, as `/cluster` and `gardenctl list` show it.
+    pub fn target(&self) -> Option<String> {
+        let site = || Some(format!("site {}", self.site.as_ref()?));
+        self.candidate
+            .as_ref()
+            .map(ToString::to_string)
+            .or_else(site)
     }
 
     /// Adds to the value of a request who has made it. A scheduled request says so, because its time is removed when

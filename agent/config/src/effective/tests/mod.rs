@@ -3,6 +3,7 @@ mod etcd;
 mod garden;
 mod guards;
 mod habits;
+mod migration;
 mod values;
 
 use super::methods;

@@ -3,6 +3,7 @@
 mod advice;
 pub mod diagnosis;
 mod exposure;
+mod sites;
 
 use crate::ctl_support::{Stage, etcd};
 use expect_test::expect;
@@ -176,7 +177,7 @@ async fn a_switchover_with_unknown_outcome_warns_against_repeating_it() {
     let text = "Switchover status unknown after 20 seconds; operation may still be in progress";
     stage.agents.answer("gd-a", "POST /switchover", 503, text);
     let outcome = stage.gardenctl(&["switchover", "--force"], "");
-    let line = format!("Switchover failed, details: 503, {text}\n");
+    let line = format!("Switchover result unknown, details: 503, {text}\n");
     assert!(outcome.stdout.ends_with(&line), "{outcome:?}");
     assert!(
         outcome.stderr.contains("may still be executed"),

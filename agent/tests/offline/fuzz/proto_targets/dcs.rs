@@ -217,6 +217,7 @@ pub fn failover(input: &[u8]) -> Seen {
                 drop_logical_slots: false,
                 accept_damage: false,
                 by: None,
+                site: None,
                 ..record.clone()
             }))
         );

@@ -85,6 +85,8 @@ pub enum Action {
     AllowCommitsAlone,
     /// Changes `synchronous_cross_site` to `prefer_remote`.
     AllowOneSite,
+    /// Changes `synchronous_cross_site` to `prefer_local`.
+    AllowOtherSites,
     /// Continues the migration from etcd's v2 store, which ends the pause.
     Migrate,
     /// Removes the cluster from etcd, so that the members create an empty database.
@@ -186,6 +188,9 @@ fn for_waiting_commits(facts: &Facts) -> Vec<Step> {
         }
         Some((why @ Shortage::NoneRemote, _)) => {
             vec![Action::RepairStandby(why), Action::AllowOneSite]
+        }
+        Some((why @ Shortage::NoneLocal, _)) => {
+            vec![Action::RepairStandby(why), Action::AllowOtherSites]
         }
     };
     let step = |action| Step::new(action, MayLose::Nothing);

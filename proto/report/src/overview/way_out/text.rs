@@ -59,6 +59,7 @@ impl Step {
             Action::RemoveTag(name) => format!("reload {scope} {name}"),
             Action::AllowCommitsAlone => set("synchronous_mode_strict=false"),
             Action::AllowOneSite => set("synchronous_cross_site=prefer_remote"),
+            Action::AllowOtherSites => set("synchronous_cross_site=prefer_local"),
             Action::BeginAgain => format!("remove {scope}"),
             _ => return String::new(),
         };
@@ -133,12 +134,13 @@ impl Step {
             Action::RepairEtcd => "repair etcd, as `gardenctl doctor` shows. If it still has its data, the members then elect a leader".into(),
             Action::DeleteRecord => "delete the cluster's key `record` with `etcdctl del`. The members then elect a leader".into(),
             Action::RepairStandby(Shortage::TooFew) => "repair a standby".into(),
-            Action::RepairStandby(Shortage::NoneRemote) => "repair a standby there".into(),
+            Action::RepairStandby(Shortage::NoneRemote | Shortage::NoneLocal) => "repair a standby there".into(),
             Action::RepairStandby(Shortage::Silent) => {
                 "check their logs, their disks, and the network to them".into()
             }
             Action::AllowCommitsAlone => format!("allow commits without one: {command}"),
             Action::AllowOneSite => format!("allow commits within one site: {command}"),
+            Action::AllowOtherSites => format!("let standbys in other sites fill in: {command}"),
             Action::Migrate => "run `migrate-node` on the remaining nodes, because the leader lock is still in etcd's v2 store. \
                  Do not resume the cluster: `migrate-node` does that after the last node".into(),
             Action::BeginAgain => format!(

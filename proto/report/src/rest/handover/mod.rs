@@ -61,6 +61,8 @@ pub struct HandoverRequest {
     pub leader: Option<MemberName>,
     /// The next leader.
     pub candidate: Option<MemberName>,
+    /// The site of the next leader, if the request names no candidate.
+    pub site: Option<String>,
     /// The scheduled time, as stored in etcd. `None` means immediately.
     pub scheduled_at: Option<String>,
     /// For a failover: the operator has confirmed that the last leader accepts no writes.
@@ -90,6 +92,7 @@ impl HandoverRequest {
         };
         let leader = name("leader");
         let candidate = name("candidate").or_else(|| name("member"));
+        let site = name("site").filter(|_| candidate.is_none());
         let scheduled = body.get("scheduled_at").filter(|v| !is_nothing(v));
         let refuse = |text: &str| Err(Reply::new(400, text));
         match kind {
@@ -126,6 +129,7 @@ impl HandoverRequest {
             kind,
             leader,
             candidate,
+            site: site.map(|site| site.to_string()),
             scheduled_at,
             old_primary_is_down: kind == HandoverKind::Failover
                 && body.get("old_primary_is_down") == Some(&Value::Bool(true)),
@@ -141,7 +145,7 @@ impl HandoverRequest {
         if let Some(candidate) = self.candidate.as_ref().filter(|_| self.old_primary_is_down) {
             return FailoverRecord::overriding(candidate);
         }
-        FailoverRecord::value_with(
+        let value = FailoverRecord::value_with(
             self.leader.as_ref(),
             self.candidate.as_ref(),
             self.scheduled_at.as_deref(),
@@ -151,7 +155,8 @@ impl HandoverRequest {
                 drop_logical_slots: self.drop_logical_slots,
                 accept_damage: self.accept_damage,
             },
-        )
+        );
+        FailoverRecord::in_site(value, self.site.as_deref())
     }
 
     /// The refusal of a failover that could leave two primaries. Callers need this check only if
@@ -173,11 +178,25 @@ impl HandoverRequest {
     pub fn drops(&self, view: &ClusterView) -> Option<String> {
         let before = view.failover.as_ref()?;
         let at = &before.scheduled_at.as_ref()?.text;
-        let to = before.candidate.as_ref();
+        let to = before.target();
         let to = to.map_or_else(String::new, |name| format!(" to {name}"));
         Some(format!(
             "the switchover{to} that was scheduled for {at} is dropped"
         ))
+    }
+
+    /// The standbys, of the requested site if there is one. The error refuses a site that has none.
+    pub fn standbys<'v>(&self, view: &'v ClusterView) -> Result<Vec<&'v MemberName>, Reply> {
+        let others = (view.members.keys()).filter(|name| Some(*name) != view.leader_name());
+        let Some(site) = self.site.as_deref() else {
+            return Ok(others.collect());
+        };
+        let there = Vec::from_iter(others.filter(|name| election::is_near(view, name, Some(site))));
+        if there.is_empty() {
+            let text = format!("switchover is not possible: can not find members in site {site}");
+            return Err(Reply::new(412, text));
+        }
+        Ok(there)
     }
 
     /// The members that could take over, with their REST API URLs. The error is the response that
@@ -207,7 +226,7 @@ impl HandoverRequest {
                 vec![candidate]
             }
             None => {
-                let others = view.members.keys().filter(|name| Some(*name) != leader);
+                let others = self.standbys(view)?.into_iter();
                 if classic {
                     let listed: Vec<_> = others.filter(|name| view.sync.lists(name)).collect();
                     if listed.is_empty() {
@@ -267,7 +286,7 @@ impl HandoverRequest {
         let is_removed = view.failover.is_none() && view.failover_modified >= Some(written);
         match leader.filter(|leader| Some(*leader) != before) {
             Some(leader) if awaits_promotion(view, leader) => None,
-            Some(leader) => Some(self.succeeded(leader)),
+            Some(leader) => Some(self.succeeded(view, leader)),
             // Report a failure if the request was removed and the leader is unchanged. If the old
             // leader has released the lock, keep waiting for its successor.
             None if is_removed && (leader.is_some() || before.is_none()) => {
@@ -277,11 +296,14 @@ impl HandoverRequest {
         }
     }
 
-    fn succeeded(&self, leader: &MemberName) -> Reply {
+    fn succeeded(&self, view: &ClusterView, leader: &MemberName) -> Reply {
         let (first, inside) = self.kind.past();
-        let text = match &self.candidate {
-            Some(candidate) if candidate != leader => {
+        let text = match (&self.candidate, self.site.as_deref()) {
+            (Some(candidate), _) if candidate != leader => {
                 format!("{first} over to \"{leader}\" instead of \"{candidate}\"")
+            }
+            (_, Some(site)) if !election::is_near(view, leader, Some(site)) => {
+                format!("{first} over to \"{leader}\" instead of \"site {site}\"")
             }
             _ => format!("Successfully {inside} over to \"{leader}\""),
         };

@@ -276,3 +276,39 @@ fn the_lock_alone_is_no_success_while_pre_promote_may_refuse() {
     assert_eq!(code("b", "primary"), Some(200));
     assert_eq!(code("a", "replica"), Some(503));
 }
+
+const IN_SITES: [(&str, &str); 3] = [
+    ("members/c", r#"{"api_url":"http://c/","site":"west"}"#),
+    ("members/d", r#"{"api_url":"http://d/","site":"east"}"#),
+    ("sync", r#"{"leader":"a","sync_standby":"d"}"#),
+];
+
+#[test]
+fn a_site_limits_the_candidates_unless_one_is_named() {
+    let to = |site: &str, config| {
+        let body = json!({"leader": "a", "site": site});
+        candidates(Switchover, body, &IN_SITES, config).map(|names| names.concat())
+    };
+    let refusal = |why: &str| Err(format!("switchover is not possible: can not find {why}"));
+    assert_eq!(to("west", json!({})), Ok("c".into()));
+    assert_eq!(to("north", json!({})), refusal("members in site north"));
+    let on = json!({"synchronous_mode": true});
+    assert_eq!(to("west", on), refusal("sync_standby"));
+    let stored = |body| parse(Switchover, body, false).expect("valid").to_value();
+    let body = json!({"leader": "a", "site": "west"});
+    assert_eq!(stored(body), r#"{"leader":"a","site":"west"}"#);
+    let body = json!({"leader": "a", "site": "west", "candidate": "b"});
+    assert_eq!(stored(body), r#"{"leader":"a","member":"b"}"#);
+}
+
+#[test]
+fn a_leader_in_another_site_is_not_reported_as_a_success() {
+    let request = parse(Switchover, json!({"leader": "a", "site": "west"}), false).expect("valid");
+    let text = |leader| {
+        let entries = [IN_SITES[0], IN_SITES[1], ("leader", leader)];
+        let reply = request.progress(&view(&entries), Some(&"a".into()), Revision(0));
+        reply.expect("a result").text
+    };
+    assert_eq!(text("c"), r#"Successfully switched over to "c""#);
+    assert_eq!(text("d"), r#"Switched over to "d" instead of "site west""#);
+}

@@ -63,6 +63,7 @@ pub(super) fn name(action: &Action) -> &'static str {
         Action::RepairStandby(_) => "advice: repair a standby",
         Action::AllowCommitsAlone => "advice: turn strict mode off",
         Action::AllowOneSite => "advice: allow one site",
+        Action::AllowOtherSites => "advice: allow other sites",
         Action::Migrate => "advice: migrate",
         Action::BeginAgain => "advice: begin again",
     }
@@ -163,6 +164,9 @@ impl Shift<'_> {
             Action::DeleteRecord => self.world.delete(Key::Record),
             Action::AllowCommitsAlone => {
                 (self.world).set_config("synchronous_mode_strict", json!(false));
+            }
+            Action::AllowOtherSites => {
+                (self.world).set_config("synchronous_cross_site", json!("prefer_local"));
             }
             Action::AllowOneSite => {
                 (self.world).set_config("synchronous_cross_site", json!("prefer_remote"));

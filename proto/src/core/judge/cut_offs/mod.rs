@@ -1,7 +1,7 @@
 //! Counts the standbys that have disconnected from the leader and recorded that (a cut-off), and decides whether they
 //! suffice for a takeover.
 
-use super::election::{self, Verdict, preference, site_of};
+use super::election::{self, Places, Verdict, preference};
 use super::tenure;
 use crate::config::{ClusterConfig, Settings, Tags};
 use crate::core::seen::LastLocked;
@@ -66,7 +66,7 @@ struct CutOffStandby {
 /// The members of `/sync` that have recorded their disconnection from the leader of `epoch`, best candidate first.
 fn disconnected(view: &ClusterView, config: &ClusterConfig, epoch: Epoch) -> Vec<CutOffStandby> {
     let leader = view.record.as_ref().map(|entry| &entry.record.owner);
-    let site = leader.and_then(|leader| site_of(view, leader));
+    let places = Places::after(view, leader, None);
     let mut list: Vec<_> = view
         .fences
         .iter()
@@ -84,7 +84,7 @@ fn disconnected(view: &ClusterView, config: &ClusterConfig, epoch: Epoch) -> Vec
                     name,
                     &tags.unwrap_or_default(),
                     entry.cut_off.backlog,
-                    site,
+                    places,
                 ),
             }
         })

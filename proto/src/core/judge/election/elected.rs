@@ -8,8 +8,8 @@ use std::time::Duration;
 /// promotion has to wait for the end of replay just as long.
 pub const REPLAY_GRACE: Duration = Duration::from_secs(10);
 
-/// How long the lock is left to a member that is fitter, or in the site of the last leader. A member that takes part in
-/// the race needs only a fraction of this time.
+/// How long the lock is left to a member that is fitter. A member that takes part in the race needs only a fraction of
+/// this time.
 const TIE_GRACE: Duration = Duration::from_secs(2);
 
 /// How long the lock is left to a member without damaged pages, which has just responded, reaches etcd and needs no
@@ -84,7 +84,11 @@ impl Elected {
     pub fn delay(&self, config: &ClusterConfig) -> Duration {
         match self.verdict {
             Verdict::PeerReplays { .. } => REPLAY_GRACE,
-            Verdict::PeerInLeadersSite { .. } | Verdict::PeerIsFitter { .. } => TIE_GRACE,
+            Verdict::PeerIsFitter { .. } => TIE_GRACE,
+            // That peer may itself wait for a neighbour with a higher priority.
+            Verdict::PeerInLeadersSite { .. } | Verdict::PeerInRequestedSite { .. } => {
+                PRIORITY_GRACE + TIE_GRACE + config.primary_race_backoff
+            }
             Verdict::PeerIsSound { .. } => SOUND_GRACE,
             Verdict::LeaderRecovers { .. } | Verdict::LeaderIsSilent { .. } => {
                 config.primary_start_timeout

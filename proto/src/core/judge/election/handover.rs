@@ -1,8 +1,8 @@
 //! Whether a leader may step down, and in whose favour.
 
 use super::{
-    Obstacle, all_ours, is_final, lag, needs_votes, obstacles, preference, responded, site_of,
-    sync_active,
+    Obstacle, Places, all_ours, is_final, is_near, lag, needs_votes, obstacles, preference,
+    responded, site_of, sync_active,
 };
 use crate::config::{ClusterConfig, Tags};
 use crate::core::judge::damage;
@@ -28,6 +28,8 @@ pub struct Handover<'a> {
     pub config: &'a ClusterConfig,
     /// If set, the only acceptable successor.
     pub candidate: Option<&'a MemberName>,
+    /// If set, the site in which the successor must be.
+    pub site: Option<&'a str>,
     /// A member that must not be the successor.
     pub excluded: Option<&'a MemberName>,
     /// Whether the successor may be outside `/sync`, as in a manual failover that does not name the leader.
@@ -53,6 +55,8 @@ pub enum Unfit {
     NoFailover,
     /// The member has no REST URL.
     NoAddress,
+    /// The member is not in this site, which the request names.
+    OutsideSite(String),
     /// The member is not in `/sync`.
     NotSynchronous,
     /// The member did not answer, or its PostgreSQL did not.
@@ -74,6 +78,7 @@ impl std::fmt::Display for Unfit {
         match self {
             Self::NoFailover => f.write_str("has the tag nofailover"),
             Self::NoAddress => f.write_str("has no REST address"),
+            Self::OutsideSite(site) => write!(f, "is not in site {site}"),
             Self::NotSynchronous => f.write_str("is not a synchronous standby"),
             Self::Unreachable => f.write_str("does not answer"),
             Self::Watchdog => f.write_str("cannot fence (watchdog or guardian)"),
@@ -145,7 +150,15 @@ pub fn failover_possible(question: &Handover<'_>) -> Successors {
             Some(why) => result.unfit.push((name.clone(), why)),
         }
     }
-    result.possible = result.fit.len() + supporters(question, &result) >= result.needed;
+    let has_votes = result.fit.len() + supporters(question, &result) >= result.needed;
+    // The members of other sites cannot be the successor, but they vote.
+    if let Some(site) = question.site {
+        let outside = |name: &mut MemberName| !is_near(question.view, name, Some(site));
+        let outside = result.fit.extract_if(.., outside);
+        let why = |name| (name, Unfit::OutsideSite(site.to_owned()));
+        result.unfit.extend(outside.map(why));
+    }
+    result.possible = has_votes && !result.fit.is_empty();
     result
 }
 
@@ -235,13 +248,16 @@ fn unfit(question: &Handover<'_>, name: &MemberName) -> Option<Unfit> {
 /// WAL. Ties are broken by membership in `/sync`, then by [`preference`], then by name. In a switchover sound pages and
 /// the preference come first.
 pub fn best_candidate(question: &Handover<'_>) -> Option<MemberName> {
-    let site = site_of(question.view, question.me);
+    let places = Places {
+        last: site_of(question.view, question.me),
+        requested: None,
+    };
     let rank = |name: &MemberName| {
         let status = question.answers.get(name).and_then(|a| a.status.as_ref());
         let tags = status.map(|s| Tags(s.tags.clone())).unwrap_or_default();
         let position = status.map_or(Lsn::NONE, |s| s.position);
         let backlog = status.map_or(0, |s| s.backlog);
-        let preference = preference(question.view, name, &tags, backlog, site);
+        let preference = preference(question.view, name, &tags, backlog, places);
         let is_sound = !damage::is_damaged(question.view, name);
         (
             question.is_planned().then_some((is_sound, preference)),

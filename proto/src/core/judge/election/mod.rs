@@ -16,7 +16,7 @@ mod verdict;
 pub use elected::{Elected, Proof, REPLAY_GRACE};
 pub use handover::{Handover, Successors, Unfit, best_candidate, failover_possible, lacks_voters};
 pub use obstacle::{Obstacle, accepts_failover, is_candidate, obstacles};
-pub use preference::{Preference, is_near, preference, site_of};
+pub use preference::{Places, Preference, is_near, is_preferred_by_key, preference, site_of};
 pub use verdict::Verdict;
 
 use super::protocol::all_ours;
@@ -346,6 +346,7 @@ fn stand_on_request(race: &Race<'_>, request: &FailoverRecord) -> Result<Elected
             answers: race.answers,
             config,
             candidate: None,
+            site: None,
             excluded: request.candidate.as_ref(),
             any_member: false,
             at_least: None,

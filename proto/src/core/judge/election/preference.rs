@@ -19,12 +19,71 @@ pub struct Preference {
     works: bool,
     /// It spares the cluster a damaged leader, and has no backlog that would delay the failover for that.
     avoids_damage: bool,
+    place: Place,
     priority: i64,
     /// The order of magnitude of the replay backlog, so that two samples of a busy standby mostly agree.
     backlog: Reverse<Option<u32>>,
     is_sound: bool,
     has_room: bool,
-    is_near: bool,
+}
+
+/// How well a member's site fits the next leader, worst first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Place {
+    /// The site that a switchover is to leave.
+    Left,
+    Other,
+    Preferred,
+}
+
+/// The sites that matter for the choice of the next leader.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Places<'a> {
+    /// The site of the last leader.
+    pub last: Option<&'a str>,
+    /// The site that a switchover names.
+    pub requested: Option<&'a str>,
+}
+
+impl<'a> Places<'a> {
+    /// The places after the loss of `leader`. Its member key expires with its lease, so its site may be only
+    /// `remembered`, or in `/status`.
+    pub fn after(
+        view: &'a ClusterView,
+        leader: Option<&MemberName>,
+        remembered: Option<&'a str>,
+    ) -> Self {
+        let last = match leader.and_then(|leader| view.member(leader)) {
+            Some(member) => member.site.as_deref(),
+            None => remembered.or(view.status.current_site.as_deref()),
+        };
+        Self {
+            last,
+            requested: None,
+        }
+    }
+
+    fn of_race(race: &Race<'a>) -> Self {
+        let request = race.view.failover.as_ref();
+        Self {
+            requested: request.and_then(|request| request.site.as_deref()),
+            ..Self::after(
+                race.view,
+                race.last.leader.as_ref(),
+                race.last.site.as_deref(),
+            )
+        }
+    }
+
+    fn of(self, view: &ClusterView, name: &MemberName) -> Place {
+        if is_near(view, name, self.requested.or(self.last)) {
+            Place::Preferred
+        } else if is_near(view, name, self.last) {
+            Place::Left
+        } else {
+            Place::Other
+        }
+    }
 }
 
 impl Preference {
@@ -42,13 +101,13 @@ impl Preference {
     }
 }
 
-/// The preference for a member that has `backlog` bytes to replay. `site` is that of the last leader.
+/// The preference for a member that has `backlog` bytes to replay.
 pub fn preference(
     view: &ClusterView,
     name: &MemberName,
     tags: &Tags,
     backlog: u64,
-    site: Option<&str>,
+    places: Places<'_>,
 ) -> Preference {
     let trouble = view.member(name).and_then(|member| member.trouble);
     let is_sound = damage::breaks_ties(view) && !damage::is_damaged(view, name);
@@ -59,7 +118,7 @@ pub fn preference(
         priority: tags.failover_priority(),
         backlog: Reverse((backlog / BACKLOG_MIN).checked_ilog(4)),
         has_room: trouble.is_none(),
-        is_near: is_near(view, name, site),
+        place: places.of(view, name),
     }
 }
 
@@ -73,26 +132,34 @@ pub fn is_near(view: &ClusterView, name: &MemberName, site: Option<&str>) -> boo
     site.is_some() && site_of(view, name) == site
 }
 
+/// Whether the peer's member key gives it a better site, or else a higher priority, than this member has.
+pub fn is_preferred_by_key(race: &Race<'_>, peer: &MemberName, tags: &Tags) -> bool {
+    let places = Places::of_race(race);
+    let rank = |name, tags: &Tags| (places.of(race.view, name), tags.failover_priority());
+    rank(peer, tags) > rank(race.me, race.tags)
+}
+
 /// Why a peer with the same WAL position is preferred, if it is.
 pub(super) fn preferred(
     race: &Race<'_>,
     peer: &MemberName,
     status: &PeerStatus,
 ) -> Option<Verdict> {
-    // The leader's member key expires with its lease, so fall back to the remembered site.
-    let leader = race.last.leader.as_ref();
-    let published = leader.and_then(|leader| site_of(race.view, leader));
-    let site = published.or(race.last.site.as_deref());
+    let places = Places::of_race(race);
     let its = preference(
         race.view,
         peer,
         &Tags(status.tags.clone()),
         status.backlog,
-        site,
+        places,
     );
-    let mine = preference(race.view, race.me, race.tags, race.backlog, site);
+    let mine = preference(race.view, race.me, race.tags, race.backlog, places);
     let peer = peer.clone();
     match status.position == race.position && its > mine {
+        true if its.place > mine.place => Some(match places.requested {
+            Some(_) => Verdict::PeerInRequestedSite { peer },
+            None => Verdict::PeerInLeadersSite { peer },
+        }),
         true if its.priority > mine.priority => Some(Verdict::HigherPriority {
             peer,
             its: its.priority,
@@ -100,14 +167,6 @@ pub(super) fn preferred(
         }),
         true if its.without_damage() <= mine.without_damage() => {
             Some(Verdict::PeerIsSound { peer })
-        }
-        true if its.without_damage()
-            == (Preference {
-                is_near: true,
-                ..mine.without_damage()
-            }) =>
-        {
-            Some(Verdict::PeerInLeadersSite { peer })
         }
         true => Some(Verdict::PeerIsFitter { peer }),
         false => None,

@@ -23,7 +23,9 @@ pub(super) struct Tally {
     former_confirms: bool,
     /// A peer whose end of WAL is not known yet.
     replays: Option<MemberName>,
-    /// The verdict for a peer with the same position that is fitter, or in the last leader's site.
+    /// The verdict for a peer with the same position that is fitter.
+    fitter: Option<Verdict>,
+    /// The verdict for a peer with the same position in a better site.
     nearer: Option<Verdict>,
     /// The verdict for a peer with the same position and a higher priority.
     outranked: Option<Verdict>,
@@ -91,7 +93,11 @@ pub(super) fn count(race: &Race<'_>, ballot: Ballot) -> Result<Tally, Verdict> {
         }
         let may_block = !named && may_lead && !is_former(&peer) && (voter || !voting);
         if let Some(verdict) = preference::preferred(race, &peer, status).filter(|_| may_block) {
-            tally.note_preferred(verdict, status);
+            // Patroni does not report whether it reaches etcd.
+            let is_patroni = view
+                .member(&peer)
+                .is_some_and(|it| it.capabilities.is_none());
+            tally.note_preferred(verdict, status, is_patroni);
         }
         tally.votes += i64::from(voter && comparable(race, status));
     }
@@ -99,13 +105,20 @@ pub(super) fn count(race: &Race<'_>, ballot: Ballot) -> Result<Tally, Verdict> {
 }
 
 impl Tally {
-    fn note_preferred(&mut self, verdict: Verdict, status: &PeerStatus) {
+    fn note_preferred(&mut self, verdict: Verdict, status: &PeerStatus, is_patroni: bool) {
         let kept = match verdict {
             Verdict::HigherPriority { .. } => &mut self.outranked,
             // Damage must not delay a failover, and such a peer cannot take the lock.
             Verdict::PeerIsSound { .. } if !status.reaches_etcd => return,
             Verdict::PeerIsSound { .. } => &mut self.sounder,
-            _ => &mut self.nearer,
+            Verdict::PeerInLeadersSite { .. } | Verdict::PeerInRequestedSite { .. } => {
+                // A site that has lost etcd must not delay the failover to another site.
+                if !status.reaches_etcd && !is_patroni {
+                    return;
+                }
+                &mut self.nearer
+            }
+            _ => &mut self.fitter,
         };
         kept.get_or_insert(verdict);
     }
@@ -141,7 +154,7 @@ impl Tally {
         let only_we_can_win = needs_votes(race.view, race.config)
             && proof != Proof::Votes
             && self.votes <= i64::from(quorum(race.view, race.config));
-        let outranked = self.outranked.filter(|_| !only_we_can_win);
+        let outranked = (self.nearer.or(self.outranked)).filter(|_| !only_we_can_win);
         let replays = self.replays.filter(|_| proof == Proof::Asynchronous);
         let replays = replays.map(|peer| Verdict::PeerReplays { peer, enough: true });
         let verdict = recovering_leader(race)
@@ -149,7 +162,7 @@ impl Tally {
             .filter(|_| proof == Proof::Asynchronous)
             .or(outranked)
             .or(replays)
-            .or(self.nearer)
+            .or(self.fitter)
             .or(self.sounder.filter(|_| !only_we_can_win))
             .unwrap_or(Verdict::Best);
         Ok(Elected { proof, verdict })

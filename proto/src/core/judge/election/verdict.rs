@@ -81,9 +81,14 @@ pub enum Verdict {
         /// The local `failover_priority`.
         mine: i64,
     },
-    /// A peer with the same position and `failover_priority` is in the site of the last leader. We wait for it for a
-    /// limited time.
+    /// A peer with the same position is in the site of the last leader. We wait for it for a limited time.
     PeerInLeadersSite {
+        /// The name of the peer.
+        peer: MemberName,
+    },
+    /// A peer with the same position is in the site that a switchover names, or at least not in the site that it is to
+    /// leave. We wait for it for a limited time.
+    PeerInRequestedSite {
         /// The name of the peer.
         peer: MemberName,
     },
@@ -183,6 +188,7 @@ impl std::fmt::Display for Verdict {
                 f,
                 "{peer} has the same WAL position and is in the site of the last leader"
             ),
+            Self::PeerInRequestedSite { peer } => write!(f, "{peer} is in a preferred site"),
             Self::PeerIsFitter { peer } => write!(
                 f,
                 "{peer} has the same WAL position, and a healthier disk or less WAL to replay"

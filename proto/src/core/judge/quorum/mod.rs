@@ -303,7 +303,7 @@ fn next_step(input: &SyncInput<'_>, memory: &mut SyncMemory) -> SyncStep {
             active.insert(candidate.name.clone());
         }
     }
-    let for_sites = memory.wait_for_remote(input, &able);
+    let for_sites = memory.wait_for_wanted(input, &able);
     if let Some(step) = for_sites.or_else(|| input.join_first(&active, &in_force)) {
         return step;
     }

@@ -218,7 +218,7 @@ fn next_step(input: &SyncInput<'_>, memory: &mut SyncMemory) -> SyncStep {
     let key = key_names(view);
     let able = memory.able(input);
     let wanted = usize::try_from(config.synchronous_node_count).unwrap_or(usize::MAX);
-    if let Some(step) = memory.wait_for_remote(input, &able) {
+    if let Some(step) = memory.wait_for_wanted(input, &able) {
         return step;
     }
     let guest = able

@@ -165,7 +165,8 @@ fn take_over(cx: &mut Context, view: &ClusterView, epoch: Epoch, need: u32) -> R
     };
     let cut_off = view.fences.get(best).map(|entry| &entry.cut_off);
     let backlog = cut_off.map_or(0, |cut_off| cut_off.backlog);
-    let is_slow = election::preference(view, best, &cx.settings.tags, backlog, None).is_slow();
+    let is_slow =
+        election::preference(view, best, &cx.settings.tags, backlog, Default::default()).is_slow();
     if is_slow && skip == 0 && set.len() < view.sync.standbys.len() {
         // A fitter standby may be about to disconnect.
         let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);

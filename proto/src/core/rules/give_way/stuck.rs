@@ -60,6 +60,7 @@ pub fn requested(cx: &mut Context, moved_at: MonoTime) -> Option<MemberName> {
     let request = successor::Request {
         switchover: record.is_switchover(),
         candidate: Some(named.clone()),
+        site: record.site.clone(),
         written: Lsn::NONE,
     };
     match successor::for_request(cx, &round, &request) {

@@ -26,6 +26,7 @@ pub fn again(cx: &mut Context, record: &FailoverRecord) -> Option<Reason> {
     let request = successor::Request {
         switchover: true,
         candidate: None,
+        site: record.site.clone(),
         written: handover.written,
     };
     let ready_at = cx

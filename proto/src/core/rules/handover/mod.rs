@@ -269,6 +269,7 @@ fn choose_and_stop(cx: &mut Context, record: &FailoverRecord) -> Option<Reason> 
     let request = successor::Request {
         switchover: record.is_switchover(),
         candidate: record.candidate.clone(),
+        site: record.site.clone(),
         written: cx.memory.handover.as_ref().map_or(Lsn::NONE, |h| h.written),
     };
     let chosen = successor::for_request(cx, &round, &request);

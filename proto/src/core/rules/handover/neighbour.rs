@@ -1,4 +1,4 @@
-//! Under `synchronous_cross_site`, a standby in the leader's site is not synchronous. A switchover that names it waits
+//! Under `synchronous_cross_site`, the standbys of some sites are not synchronous. A switchover that names one waits
 //! until the leader has added it to `/sync`.
 //!
 //! The worst case: it does not catch up, and the request is refused after [`LIMIT`].

@@ -34,7 +34,7 @@ pub fn of_candidate(
     let is_fit = |name: &MemberName| {
         let request = Request {
             candidate: Some(name.clone()),
-            ..*request
+            ..request.clone()
         };
         streams(cx, round, name) && successor::for_request(cx, round, &request).is_ok()
     };

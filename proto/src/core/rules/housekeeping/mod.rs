@@ -299,6 +299,7 @@ fn status(cx: &mut Context, sample: &SqlSample) {
         slots: slots::status_slots(&cx.slot_input(view, sample)),
         retain_slots,
         logical_slots: own_slots::records(cx, view, sample),
+        current_site: cx.settings.site.clone(),
     };
     if wanted != view.status {
         own_slots::log_gaps(cx, &view.status, &wanted);

@@ -57,6 +57,11 @@ pub fn decide(cx: &mut Context) -> Reason {
         if named || !cx.seen.in_flight.contains(&Task::Lock) {
             cx.memory.leading.note_request(named);
         }
+        if let Some(evidence) = claim::evidence::paused_standby_leader(cx, sample) {
+            return claim::claim(cx, evidence).unwrap_or(Reason::Claim {
+                verdict: Verdict::Best,
+            });
+        }
         if !named {
             // A standby that merely lags is no news in pause.
             let was_primary = cx.memory.leading.last_primary() && !sample.lower_bound;
@@ -258,7 +263,7 @@ fn matters(cx: &Context, race: &Race<'_>, elected: &Elected, name: &MemberName) 
         .and_then(|r| r.candidate.as_ref());
     let preferred = match requested {
         Some(candidate) => candidate == name,
-        None => Tags(member.tags.clone()).failover_priority() > race.tags.failover_priority(),
+        None => election::is_preferred_by_key(race, name, &Tags(member.tags.clone())),
     };
     preferred || matches!(elected.proof(), Proof::Asynchronous | Proof::Operator)
 }

@@ -21,9 +21,11 @@ pub const ASK_EVERY: Duration = Duration::from_millis(20);
 pub const CATCH_UP_MAX: Duration = Duration::from_secs(600);
 
 /// A switchover or failover request, as the leader evaluates it.
+#[derive(Clone)]
 pub struct Request {
     pub switchover: bool,
     pub candidate: Option<MemberName>,
+    pub site: Option<String>,
     /// Our WAL position when the request arrived.
     pub written: Lsn,
 }
@@ -70,6 +72,7 @@ fn question<'a>(
         answers,
         config: &cx.settings.cluster,
         candidate: None,
+        site: None,
         excluded: None,
         any_member: false,
         at_least: None,
@@ -111,6 +114,7 @@ pub fn for_request(
     chosen(&election::Handover {
         config: &config,
         candidate: request.candidate.as_ref(),
+        site: request.site.as_deref(),
         any_member: !request.switchover,
         written: request.written,
         ..question(cx, view, &answers)
@@ -126,7 +130,7 @@ pub fn another(
     let instead = |name: &MemberName| {
         let named = Request {
             candidate: Some(name.clone()),
-            ..*request
+            ..request.clone()
         };
         for_request(cx, round, &named).ok()
     };
@@ -178,10 +182,11 @@ pub fn costs_nothing(cx: &Context) -> bool {
     };
     let Some(view) = cx.view() else { return false };
     let ready = Vec::from_iter(view.members.iter().filter(is_ready).map(|(name, _)| name));
-    // Under strict `remote_only`, a successor commits nothing without a standby in another site.
+    // Under strict `remote_only` or `local_only`, a successor commits nothing without a standby in the right site.
     let has_standby = |successor: &&MemberName| {
-        let sites = Sites::of(view, &cx.settings.cluster, successor).filter(Sites::is_strict);
-        sites.is_none_or(|sites| ready.iter().any(|name| sites.is_remote(name.as_str())))
+        let sites = Sites::of(view, &cx.settings.cluster, successor).filter(Sites::is_binding);
+        let mut others = ready.iter().filter(|name| *name != successor);
+        sites.is_none_or(|sites| others.any(|name| sites.is_wanted(name.as_str())))
     };
     cx.commits_wait()
         && cx.is_native()

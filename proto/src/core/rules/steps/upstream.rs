@@ -7,7 +7,7 @@ use crate::core::judge::election::{self, is_near};
 use crate::core::judge::tenure::Lock;
 use crate::core::judge::{cascade, damage};
 use crate::core::rules::context::Context;
-use crate::core::seen::{Job, RewindState, Upstream};
+use crate::core::seen::{Job, RewindState, SqlSample, Upstream};
 use crate::dcs::{ClusterView, MemberRecord};
 use crate::ids::MemberName;
 use std::time::Duration;
@@ -189,6 +189,19 @@ pub fn remote(remote: &StandbyCluster) -> Upstream {
         port: remote.port.clone(),
         slot: remote.primary_slot_name.clone(),
     }
+}
+
+/// Whether this member is set up to follow the remote primary. An agent that has started in pause has not written the
+/// recovery settings, so it relies on the WAL receiver.
+pub fn follows_remote(cx: &Context, sample: &SqlSample) -> bool {
+    let Some(cluster) = &cx.settings.cluster.standby_cluster else {
+        return false;
+    };
+    if let Some(conf) = &cx.seen.postgres.conf {
+        return conf.upstream == remote(cluster);
+    }
+    let sender = sample.receiver.as_ref().and_then(|it| it.sender.as_ref());
+    sender.is_some_and(|(host, port)| cluster.names_server(host, *port))
 }
 
 /// The server against which divergence is checked, and the source of a rewind: the leader, or in a standby cluster the

@@ -65,6 +65,7 @@ fn switchover(leader: &str, candidate: Option<&str>) -> FailoverRecord {
         accept_damage: false,
         leader: Some(leader.into()),
         candidate: candidate.map(Into::into),
+        site: None,
         scheduled_at: None,
         by: None,
         modified: Revision(1),
@@ -151,6 +152,7 @@ impl Situation {
             answers: &self.answers,
             config: &self.config,
             candidate: None,
+            site: None,
             excluded: None,
             any_member: false,
             at_least: None,
@@ -352,6 +354,7 @@ fn a_future_switchover_prefers_its_candidate_as_long_as_it_answers() {
     let planned = || {
         situation(json!({})).optime(10_000_000).with(|s| {
             s.view.failover = Some(FailoverRecord {
+                site: None,
                 by: None,
                 old_primary_is_down: false,
                 now: false,
@@ -419,6 +422,7 @@ fn a_switchover_needs_a_synchronous_member() {
         .sync("A", &["B"], 0)
         .with(|s| {
             s.view.failover = Some(FailoverRecord {
+                site: None,
                 by: None,
                 old_primary_is_down: false,
                 now: false,

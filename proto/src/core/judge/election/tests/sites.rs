@@ -1,6 +1,8 @@
 //! Tie-breaking between eligible candidates, including by site.
 
 use super::*;
+use crate::core::judge::protocol;
+use crate::dcs::StatusRecord;
 
 fn in_sites(sites: &[(&str, &str)]) -> Situation {
     situation(json!({}))
@@ -27,7 +29,7 @@ fn the_best_candidate_is_ahead_then_synchronous_then_preferred_then_first() {
 }
 
 #[test]
-fn a_leader_hands_over_within_its_site_unless_another_member_is_preferred() {
+fn a_leader_hands_over_within_its_site_unless_another_member_has_more_wal() {
     let me = MemberName::from("A");
     let pick = |s: &Situation| best_candidate(&s.question(&me)).map(|n| n.to_string());
     let sites = || in_sites(&[("A", "west"), ("B", "east"), ("C", "west")]);
@@ -35,7 +37,7 @@ fn a_leader_hands_over_within_its_site_unless_another_member_is_preferred() {
     assert_eq!(pick(&in_sites(&[("C", "west")])).as_deref(), Some("B"));
     assert_eq!(pick(&sites().answer("B", 101)).as_deref(), Some("B"));
     let preferred = sites().with(|s| s.status("B").tags = tags(json!({"failover_priority": 2})));
-    assert_eq!(pick(&preferred).as_deref(), Some("B"));
+    assert_eq!(pick(&preferred).as_deref(), Some("C"));
 }
 
 #[test]
@@ -49,4 +51,51 @@ fn a_member_leaves_the_lock_to_one_in_the_last_leaders_site() {
     assert_eq!(silent.ask("B", 100), Verdict::Best);
     // The leader has published no site.
     assert_eq!(in_sites(&[("C", "west")]).ask("B", 100), Verdict::Best);
+}
+
+#[test]
+fn the_site_comes_before_the_priority() {
+    let high = || tags(json!({"failover_priority": 2}));
+    let sites = || in_sites(&[("A", "west"), ("B", "east"), ("C", "west")]);
+    let as_b = sites().with(|s| s.tags = Tags(high()));
+    let near = Verdict::PeerInLeadersSite { peer: "C".into() };
+    assert_eq!(as_b.ask("B", 100), near);
+    let as_c = sites().with(|s| s.status("B").tags = high());
+    assert_eq!(as_c.ask("C", 100), Verdict::Best);
+}
+
+#[test]
+fn status_names_the_site_of_a_leader_whose_key_is_gone() {
+    let restarted = in_sites(&[("B", "east"), ("C", "west")]).with(|s| {
+        s.view.members.remove(&MemberName::from("A"));
+        s.view.status = StatusRecord::parse(r#"{"current_site": "west"}"#).expect("valid");
+    });
+    let near = Verdict::PeerInLeadersSite { peer: "C".into() };
+    assert_eq!(restarted.ask("B", 100), near);
+}
+
+#[test]
+fn a_site_that_has_lost_etcd_is_not_awaited() {
+    let sites = in_sites(&[("A", "west"), ("B", "east"), ("C", "west")]).with(|s| {
+        let member = s.view.members.get_mut(&MemberName::from("C"));
+        member.expect("a member").record.capabilities = Some(protocol::capabilities());
+    });
+    assert_eq!(sites.ask("B", 100), Verdict::Best);
+    let reaches = sites.with(|s| s.status("C").reaches_etcd = true);
+    assert!(!reaches.ask("B", 100).is_yes());
+}
+
+/// Patroni steps down without naming a candidate.
+#[test]
+fn the_requested_site_wins_and_then_any_site_but_the_old_one() {
+    for site in ["east", "north"] {
+        let requested = in_sites(&[("A", "west"), ("B", "east"), ("C", "west")]).with(|s| {
+            let request = json!({"leader": "A", "site": site}).to_string();
+            s.view.failover = FailoverRecord::parse(&request, Revision(1)).expect("valid");
+        });
+        assert_eq!(requested.ask("B", 100), Verdict::Best);
+        let leaves = Verdict::PeerInRequestedSite { peer: "B".into() };
+        assert_eq!(requested.ask("C", 100), leaves);
+        assert_eq!(requested.ask("C", 101), Verdict::Best);
+    }
 }

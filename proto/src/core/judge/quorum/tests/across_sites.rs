@@ -1,10 +1,11 @@
 //! `synchronous_cross_site` in both modes. The primary `p` and `a` are in one site, `x` and `y` in another.
 
 use crate::core::judge::quorum::step_quorum;
-use crate::core::judge::sites::Sites;
+use crate::core::judge::sites::{Sites, applies_setting};
 use crate::core::judge::sync::world::{World, world};
 use crate::core::judge::sync::{SyncStep, SyncWait};
-use crate::ids::MemberName;
+use crate::dcs::MemberRecord;
+use crate::ids::{MemberName, STRICT_PLACEHOLDER};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -131,4 +132,110 @@ fn without_strict_mode_remote_only_commits_alone_rather_than_with_a_local_standb
         w.run();
         assert_eq!(w.written, "");
     }
+}
+
+#[test]
+fn under_prefer_local_a_remote_standby_fills_in_only_after_patience() {
+    for mut w in both("prefer_local", false) {
+        w.run();
+        assert_eq!(w.view.sync.standbys, ["a"]);
+        w.lose("a");
+        w.pass(w.config.native.patience.duration() - Duration::from_millis(100));
+        assert!(matches!(w.step(), SyncStep::Wait(SyncWait::Return(_))));
+        w.pass(Duration::from_millis(100));
+        run_while(&mut w, |w| !w.written.is_empty());
+        assert!(is_remote(&w));
+        w.connect("a");
+        run_while(&mut w, |w| !w.view.sync.standbys.is_empty());
+        assert_eq!(w.view.sync.standbys, ["a"]);
+    }
+}
+
+#[test]
+fn under_prefer_local_other_sites_supply_only_what_the_count_lacks() {
+    for mut w in both("prefer_local", false) {
+        w.config.synchronous_node_count = 2;
+        w.run();
+        assert_eq!(w.view.sync.standbys, ["a", "x"]);
+    }
+    for mut w in both("prefer_local", false) {
+        member(&mut w, "a", json!({"nofailover": true}));
+        without_site(&mut w, "x");
+        w.run();
+        assert_eq!(w.view.sync.standbys, ["y"]);
+    }
+}
+
+fn without_site(w: &mut World, name: &str) {
+    let entry = w.view.members.get_mut(&MemberName::from(name)).unwrap();
+    entry.record.site = None;
+}
+
+#[test]
+fn under_local_only_no_remote_standby_fills_in() {
+    for (strict, names) in [(false, ""), (true, "a")] {
+        for mut w in both("local_only", strict) {
+            w.run();
+            assert_eq!(w.view.sync.standbys, ["a"]);
+            w.lose("a");
+            w.step();
+            w.pass(w.config.timing.ttl());
+            run_while(&mut w, |w| !w.written.contains(['x', 'y']));
+            assert_eq!(w.view.sync.standbys.concat(), names);
+        }
+    }
+}
+
+#[test]
+fn strict_local_only_blocks_a_key_of_remote_standbys_until_a_local_one_streams() {
+    for mut w in both("local_only", true) {
+        w.key(&["x"], 0);
+        w.names("x");
+        w.lose("a");
+        run_while(&mut w, |w| w.written.contains(STRICT_PLACEHOLDER));
+        w.connect("a");
+        run_while(&mut w, |_| true);
+        assert_eq!(w.view.sync.standbys, ["a"]);
+    }
+}
+
+#[test]
+fn a_remote_candidate_of_a_switchover_joins_the_local_standbys() {
+    for setting in ["prefer_local", "local_only"] {
+        for mut w in both(setting, true) {
+            w.run();
+            w.successor = Some("y".into());
+            run_while(&mut w, |w| w.view.sync.lists(&"a".into()));
+            assert_eq!(w.view.sync.standbys, ["a", "y"]);
+        }
+    }
+}
+
+#[test]
+fn balanced_takes_the_sites_in_turn() {
+    let chosen = |count: u32, change: fn(&mut World)| {
+        let [mut w, _] = both("balanced", false);
+        w.config.synchronous_node_count = count;
+        change(&mut w);
+        w.run();
+        w.view.sync.standbys.concat()
+    };
+    assert_eq!([1, 2, 3].map(|n| chosen(n, |_| ())), ["x", "ax", "axy"]);
+    assert_eq!(chosen(2, |w| without_site(w, "a")), "xy");
+    assert_eq!(
+        chosen(2, |w| member(w, "a", json!({"nofailover": true}))),
+        "xy"
+    );
+    let [_, mut quorum] = both("balanced", false);
+    quorum.run();
+    assert_eq!(quorum.view.sync.standbys, ["a", "x", "y"]);
+}
+
+#[test]
+fn patroni_applies_the_setting_since_version_5() {
+    let applies = |version: &str| {
+        let record = MemberRecord::parse(&json!({"version": version}).to_string());
+        applies_setting(&record.unwrap())
+    };
+    assert!(applies("5.0.0") && applies("10.1") && !applies("4.1.6") && !applies("x"));
 }

@@ -5,7 +5,7 @@ use crate::core::judge::tenure::Lock;
 use crate::core::judge::{cut_offs, failsafe};
 use crate::core::rules::context::Context;
 use crate::core::rules::steps::peers::Round;
-use crate::core::rules::steps::{epochs, fence, older_data, outdated};
+use crate::core::rules::steps::{epochs, fence, older_data, outdated, upstream};
 use crate::core::seen::{ControlData, ControlState, SqlSample};
 use crate::dcs::{Initialize, RecordState};
 use crate::ids::{MemberName, SystemId};
@@ -189,4 +189,16 @@ fn is_first_start(cx: &Context) -> Option<bool> {
         && !cx.seen.postgres.signal_file
         && epochs::highest_epoch(cx) <= record.epoch;
     Some(adopted && released && unused && cx.settings.cluster.standby_cluster.is_none())
+}
+
+/// In a paused standby cluster, the member that already follows the remote primary takes a free lock again. No member
+/// accepts writes there, and pause forbids pointing another member at that primary.
+pub fn paused_standby_leader(cx: &Context, sample: &SqlSample) -> Option<(Excluded, Complete)> {
+    let applies = cx.paused()
+        && upstream::follows_remote(cx, sample)
+        && cx.view()?.failover.is_none()
+        && outdated::knows_cluster(cx)
+        && cx.foreign_system().is_none()
+        && !cx.settings.tags.nostream();
+    Excluded::lock_is_free(cx).zip(applies.then_some(Complete(Proof::Asynchronous)))
 }
