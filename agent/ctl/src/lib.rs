@@ -232,6 +232,7 @@ async fn run_on_cluster(cli: Cli) -> CtlResult<()> {
         Command::Forget(args) => forget::forget(session, args).await,
         Command::Remove(args) => remove::remove(session, args).await,
         Command::CopyKeys(args) => copy_keys::copy_keys(session, args).await,
+        Command::UnappliedSettings => keys::unapplied::print(session),
         Command::SwitchoverSite(args) => sites::switchover(session, &cli.global, args).await,
         Command::DemoteCluster(args) => pause::demote(session, args).await,
         Command::PromoteCluster(args) => pause::promote(session, args).await,

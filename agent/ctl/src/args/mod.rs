@@ -191,6 +191,12 @@ pub enum Command {
     /// Copy the keys of a paused cluster between the v2 and v3 stores of etcd
     #[command(after_help = "Example:\n  gardenctl copy-keys demo")]
     CopyKeys(CopyKeys),
+    /// Print the settings that garden-agent would not apply, given the dynamic configuration on standard input (for migrate-node)
+    #[command(
+        hide = true,
+        after_help = "Example:\n  gardenctl show-config | gardenctl unapplied-settings"
+    )]
+    UnappliedSettings,
     /// Move the primary to the standby cluster in another site, without losing a commit
     #[command(
         after_help = "Example:\n  gardenctl switchover-site --to site-b.yml --host 10.1.0.1,10.1.0.2 --primary-slot-name site_a"

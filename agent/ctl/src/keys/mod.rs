@@ -8,3 +8,4 @@ pub mod forget;
 mod numbers;
 pub mod overridden;
 pub mod show;
+pub mod unapplied;

@@ -13,6 +13,8 @@ garden_agent_shared: {}
 garden_agent_authority: "{{ inventory_dir }}/.garden-authority/{{ patroni_scope }}"
 # How long a new member may take to clone the data, in seconds.
 garden_agent_copy_limit: 14400
+# Replace Patroni even if garden-agent would not apply some of its settings.
+garden_agent_accept_unapplied: false
 
 patroni_scope: garden
 patroni_name: "{{ inventory_hostname }}"

@@ -25,7 +25,7 @@
 
     - name: Replace Patroni while PostgreSQL keeps running
       ansible.builtin.script:
-        cmd: migrate-node --config {{ garden_agent_config }}
+        cmd: migrate-node --config {{ garden_agent_config }} {{ '--accept-unapplied' if garden_agent_accept_unapplied | bool else '' }}
       changed_when: true
 
 - name: Configure the agent
