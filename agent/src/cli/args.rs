@@ -337,10 +337,10 @@ mod tests {
             Ok(Invocation::Version(text)) => text,
             other => panic!("{other:?}"),
         };
-        assert_eq!(version("/usr/bin/patroni --version"), "patroni 4.1.5");
+        assert_eq!(version("/usr/bin/patroni --version"), "patroni 5.0.0");
         let ours = version("garden-agent --version");
         assert!(
-            ours.starts_with("garden-agent ") && ours.contains("Patroni 4.1.5"),
+            ours.starts_with("garden-agent ") && ours.contains("Patroni 5.0.0"),
             "{ours}"
         );
     }

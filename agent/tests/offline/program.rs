@@ -16,8 +16,8 @@ fn the_program_looks_at_the_name_by_which_it_was_called() {
         for (name, argument, expected) in [
             ("garden-agent", "--version", "garden-agent 0."),
             ("gardenctl", "version", "gardenctl version 0."),
-            ("patroni", "--version", "patroni 4."),
-            ("patronictl", "version", "patronictl version 4."),
+            ("patroni", "--version", "patroni 5."),
+            ("patronictl", "version", "patronictl version 5."),
         ] {
             let place = dir.join(name);
             symlink(file, &place).expect("give it a name");

@@ -41,6 +41,7 @@ const ANY: Rule = Rule {
 };
 
 const LATER_SERIES: &str = "series that the documentation of Patroni has and this release has not";
+const LATER_VERSION: &str = "garden-agent reports a later version of Patroni than this release";
 const ITS_NEXT_START: &str =
     "a stopped server has no pending restart: its next start applies the setting";
 const TAKEN_OVER: &str = "the restart as a standby leader has applied the pending setting";
@@ -121,6 +122,18 @@ const RULES: &[Rule] = &[
         request: "version garden*",
         ours: "*(garden-agent *",
         why: "each member is followed by the name of its agent",
+        ..ANY
+    },
+    Rule {
+        theirs: "*4.1.5*",
+        ours: "*5.0.0*",
+        why: LATER_VERSION,
+        ..ANY
+    },
+    Rule {
+        field: "metric patroni_version",
+        ours: "*050000",
+        why: LATER_VERSION,
         ..ANY
     },
     Rule {

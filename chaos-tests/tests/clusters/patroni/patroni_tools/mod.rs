@@ -213,7 +213,12 @@ async fn tables(tool: &Tool<'_>, settled: &Settled) -> Result<()> {
 async fn versions(tool: &Tool<'_>) -> Result<()> {
     let version = tool.run(&["version", SCOPE]).await?;
     for member in tool.cluster.members() {
-        let line = format!("{}: Patroni 4.", member.name);
+        let major = if member.software() == chaos_tests::Software::Own {
+            5
+        } else {
+            4
+        };
+        let line = format!("{}: Patroni {major}.", member.name);
         let fits = |text: &str| text.starts_with(&line) && text.contains(" PostgreSQL ");
         ensure!(
             version.lines().any(fits),
