@@ -25,7 +25,7 @@ jobs:
           - sites
           - monitoring
           - guarantees
-          - guarantees --postgres 18 --etcd 3.5
+          - guarantees --postgres 18
           - patroni
           - pages
           - upgrades
@@ -36,14 +36,15 @@ jobs:
           - drivers --postgres 17
           - drivers --postgres 18
           - drivers --postgres 19
-          - drivers --etcd 3.5
+          - drivers --etcd 3.4
           - clusters --postgres 14
           - clusters --postgres 15
           - clusters --postgres 16
           - clusters --postgres 17
           - clusters --postgres 18
           - clusters --postgres 19
-          - clusters --etcd 3.5
+          - clusters --etcd 3.4
+          - newest
     env:
       GARDEN_ADVISORIES: "1"
     runs-on: ubuntu-24.04

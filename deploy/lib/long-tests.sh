@@ -9,7 +9,7 @@ declare -A long_groups=(
 )
 long_groups[containers]="stack-hosts ${long_groups[stack-deployment]} stack-services stack-faults stack-operations packages package-pages debian-13"
 # shellcheck disable=SC2034,SC2206 # for that script; the groups are split on purpose
-long_parts=(models backup-model schedules ${long_groups[seeds]} drivers clusters guarantees procedures backups sites monitoring patroni pages upgrades
+long_parts=(models backup-model schedules ${long_groups[seeds]} drivers clusters newest guarantees procedures backups sites monitoring patroni pages upgrades
     ${long_groups[containers]} manifests kubernetes openapi dependencies workflows)
 
 # The exit status of a part that cannot run on this machine.
@@ -90,6 +90,19 @@ long_clusters() {
         others+='|::from_version_17_'
     fi
     long_tests_of 'worlds clusters' "binary(worlds) | (binary(clusters) - test(/$others/))"
+}
+
+# The clusters on the newest servers that Debian has. conda-forge has none that is newer.
+long_newest() {
+    local pgbouncer
+    GARDEN_POSTGRES=$(postgres_binaries 19) || return
+    GARDEN_ETCD_BIN=$(debian_newest etcd-server /usr/bin/etcd) || return
+    GARDEN_HAPROXY_BIN=$(debian_newest haproxy /usr/sbin/haproxy) || return
+    pgbouncer=$(debian_newest pgbouncer /usr/sbin/pgbouncer) || return
+    export GARDEN_POSTGRES GARDEN_ETCD_BIN GARDEN_HAPROXY_BIN PATH=${pgbouncer%/*}:$PATH
+    say "using $("$GARDEN_POSTGRES/postgres" --version), $("$GARDEN_ETCD_BIN" --version | sed -n 1p)," \
+        "$("$GARDEN_HAPROXY_BIN" -v | sed -n 1p), $(pgbouncer --version | sed -n 1p)"
+    long_clusters
 }
 
 long_guarantees() { long_tests_of clusters 'test(/^guarantees::/)'; }

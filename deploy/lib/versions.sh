@@ -154,6 +154,23 @@ debian_postgres() (
     echo "$bin"
 )
 
+# debian_newest PACKAGE PROGRAM: prints the path of that program from Debian's experimental suite, or else from sid.
+debian_newest() (
+    umask 022
+    dir=$(open_cache)/debian-newest-$1
+    if [ ! -e "$dir/.complete" ]; then
+        debian_lists "$dir" sid experimental || return
+        debian_without "$dir" postgresql-common adduser systemd
+        # A package of experimental may need the libraries of that suite.
+        suite=$(apt_in "$dir" download --print-uris "$1/experimental" >/dev/null 2>&1 && echo experimental) || suite=sid
+        apt_in "$dir" install --download-only --no-install-recommends --target-release "$suite" "$1" || return
+        debian_unpack "$dir" '' && install -D "$dir$2" "$dir/newest/${2##*/}" || return
+        own_libraries "$dir" "$dir/newest/${2##*/}" || return
+        touch "$dir/.complete"
+    fi
+    echo "$dir/newest/${2##*/}"
+)
+
 # shellcheck disable=SC2034 # for the scripts that source this file
 pgbackrest_names=(debian-12 debian-13 experimental)
 
