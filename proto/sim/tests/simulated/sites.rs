@@ -101,6 +101,19 @@ fn a_switchover_to_the_other_site_keeps_strict_local_only() {
     }
 }
 
+/// In these new clusters, `/sync` would exist a moment before the checkpointer makes the first commit wait.
+#[test]
+fn a_new_cluster_writes_sync_only_when_commits_wait() {
+    for seed in [1_002_936, 1_004_192] {
+        let plan = Plan::of_seed(seed).with_sites(1);
+        assert!(
+            plan.birth && plan.shape.strict,
+            "seed {seed} has another plan"
+        );
+        assert_eq!(run(&plan, &mut Nursery::default(), false).failed, None);
+    }
+}
+
 /// Random schedules, all in two sites. `SIM_FROM` and `SIM_RUNS` select others.
 #[test]
 fn random_schedules_pass() {

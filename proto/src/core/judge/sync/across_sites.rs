@@ -4,7 +4,10 @@
 //! wait for `garden.patience` although another standby streams.
 
 use super::candidates::{Candidate, has_reported, may_be_synchronous};
-use super::{InForce, Names, SyncInput, SyncStep, SyncWait, key_names, render, size, write_key};
+use super::{
+    InForce, Names, SyncInput, SyncStep, SyncWait, key_names, names_in_effect, render, size,
+    write_key,
+};
 use crate::config::{CrossSite, Tags};
 use crate::core::judge::sites::Sites;
 use crate::core::judge::standby_names::{Form, parse_names};
@@ -50,6 +53,12 @@ impl<'a> SyncInput<'a> {
         let names = match &step {
             SyncStep::SetNames(names) => sites.confine(names),
             _ if sites.are_bypassed(shown) => sites.confine(shown),
+            // `/sync` announces that commits wait, and none does before the checkpointer has loaded the names.
+            SyncStep::WriteKey { .. }
+                if !self.view.sync.is_active() && names_in_effect(self.sample).is_empty() =>
+            {
+                return SyncStep::Wait(SyncWait::NamesNotShown);
+            }
             _ => return step,
         };
         match parse_names(&names) == parse_names(shown) {
