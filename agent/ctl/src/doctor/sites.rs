@@ -5,6 +5,7 @@ use super::notes::Notes;
 use crate::access::cluster::Cluster;
 use garden_report::diagnosis::Check;
 use garden_report::rest::cluster::host_and_port;
+use proto::config::SyncMode;
 use proto::config::{CrossSite, parse_bool};
 use proto::core::judge::defaults::joined;
 use proto::core::judge::sites::Sites;
@@ -60,6 +61,10 @@ pub fn loss(patient: &Patient<'_>, notes: &mut Notes) {
             notes.warn(CHECK, text);
         }
     }
+    if config.synchronous_cross_site.wants_local() {
+        let text = "commits stay in the leader's site, as synchronous_cross_site asks, so its loss can lose commits";
+        return notes.else_pass(CHECK, patient.keys(), text);
+    }
     commits(cluster, notes);
     if has_several && cluster.leader().is_some() {
         let text = "commits wait for a standby in another site. A failover after the loss of a site also needs an etcd \
@@ -99,7 +104,12 @@ fn members(cluster: &Cluster, has_several: bool, notes: &mut Notes) {
 /// Reports commits that the leader's site acknowledges alone, and those that depend on one remote standby.
 fn commits(cluster: &Cluster, notes: &mut Notes) {
     let (view, scope) = (&cluster.view, &cluster.scope);
-    let is_off = cluster.config.synchronous_cross_site == CrossSite::Any;
+    let is_off = match cluster.config.synchronous_cross_site {
+        CrossSite::Any => true,
+        // It has no effect in quorum mode.
+        CrossSite::Balanced => cluster.config.synchronous_mode == SyncMode::Quorum,
+        _ => false,
+    };
     let mut config = cluster.config.clone();
     if is_off {
         config.synchronous_cross_site = CrossSite::PreferRemote;

@@ -62,6 +62,16 @@ impl<'a> Sites<'a> {
         matches!(self.setting(), CrossSite::RemoteOnly | CrossSite::LocalOnly)
     }
 
+    /// Whether commits may wait for the standby at all, if only while the wanted ones are away.
+    pub fn may_count(&self, standby: &str) -> bool {
+        match self.setting() {
+            _ if self.is_exclusive() => self.is_wanted(standby),
+            // As in Patroni.
+            CrossSite::PreferLocal => self.site(standby).is_some(),
+            _ => true,
+        }
+    }
+
     /// Whether no commit may be acknowledged before a wanted standby has it.
     pub fn is_binding(&self) -> bool {
         self.is_exclusive() && self.config.synchronous_mode_strict

@@ -91,7 +91,10 @@ pub(super) fn count(race: &Race<'_>, ballot: Ballot) -> Result<Tally, Verdict> {
         if status.position == Lsn::NONE {
             continue;
         }
-        let may_block = !named && may_lead && !is_former(&peer) && (voter || !voting);
+        // `/sync` does not name a member that has given the lock up after a failed promotion. It would take the lock
+        // again before the wait for it ends.
+        let had_turn = is_former(&peer) || race.last.leader.as_ref() == Some(&peer);
+        let may_block = !named && may_lead && !had_turn && (voter || !voting);
         if let Some(verdict) = preference::preferred(race, &peer, status).filter(|_| may_block) {
             // Patroni does not report whether it reaches etcd.
             let is_patroni = view

@@ -50,9 +50,8 @@ pub fn absence(input: &SlotInput<'_>) -> Absence {
     }
     let may_confirm = |tags: &Tags| !tags.nosync() && !tags.nofailover();
     let sites = (view.leader_name()).and_then(|leader| Sites::of(view, config, leader));
-    let only = sites.filter(Sites::is_exclusive);
     let able: Vec<&MemberName> = others
-        .filter(|(name, _)| only.is_none_or(|sites| sites.is_wanted(name.as_str())))
+        .filter(|(name, _)| sites.is_none_or(|sites| sites.may_count(name.as_str())))
         .filter(|(_, entry)| may_confirm(&Tags(entry.record.tags.clone())))
         .map(|(name, _)| name)
         .collect();

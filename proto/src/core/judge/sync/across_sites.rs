@@ -98,10 +98,7 @@ impl SyncMemory {
             return in_turn(&sites, able);
         }
         let only = sites.is_exclusive();
-        // As in Patroni, `prefer_local` does not choose a standby without a site.
-        let may_fill_in = |c: &Candidate| {
-            !only && (!sites.setting().wants_local() || sites.site(&c.name).is_some())
-        };
+        let may_fill_in = |c: &Candidate| !only && sites.may_count(&c.name);
         let (mut chosen, others): (Vec<_>, Vec<_>) = able
             .into_iter()
             .partition(|c| self.is_preferred(input, &sites, c));

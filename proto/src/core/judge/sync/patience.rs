@@ -28,11 +28,11 @@ impl SyncMemory {
         let patience = input.config.native.patience.duration();
         let stalled = |c: &Candidate| self.stalled(&c.name);
         // A `nofailover` standby must not replace a synchronous standby that can be promoted.
-        let only = input.sites().filter(|sites| sites.is_exclusive());
+        let sites = input.sites();
         let keep_up = able
             .iter()
             .filter(|c| stalled(c) < patience / 2 && !c.nofailover)
-            .filter(|c| only.is_none_or(|sites| sites.is_wanted(&c.name)));
+            .filter(|c| sites.is_none_or(|sites| sites.may_count(&c.name)));
         let wanted = usize::try_from(input.config.synchronous_node_count).unwrap_or(usize::MAX);
         if keep_up.count() >= wanted.max(1) {
             able.retain(|c| stalled(c) < patience);

@@ -99,3 +99,12 @@ fn the_requested_site_wins_and_then_any_site_but_the_old_one() {
         assert_eq!(requested.ask("C", 101), Verdict::Best);
     }
 }
+
+#[test]
+fn a_member_that_has_just_given_the_lock_up_is_not_awaited_for_its_site() {
+    let failed = in_sites(&[("A", "west"), ("B", "east"), ("C", "west")])
+        .with(|s| s.config.synchronous_mode = SyncMode::Quorum)
+        .sync("C", &["A", "B"], 1)
+        .answer("A", 100);
+    assert_eq!(failed.ask("B", 100), Verdict::Best);
+}

@@ -1,6 +1,6 @@
 //! The two kinds of evidence that a claim needs. Each constructor checks what its result stands for.
 
-use crate::core::judge::election::{Elected, Proof};
+use crate::core::judge::election::{Elected, Proof, due_request};
 use crate::core::judge::tenure::Lock;
 use crate::core::judge::{cut_offs, failsafe};
 use crate::core::rules::context::Context;
@@ -196,7 +196,7 @@ fn is_first_start(cx: &Context) -> Option<bool> {
 pub fn paused_standby_leader(cx: &Context, sample: &SqlSample) -> Option<(Excluded, Complete)> {
     let applies = cx.paused()
         && upstream::follows_remote(cx, sample)
-        && cx.view()?.failover.is_none()
+        && due_request(cx.view()?, &cx.settings.cluster, cx.seen.wall).is_none()
         && outdated::knows_cluster(cx)
         && cx.foreign_system().is_none()
         && !cx.settings.tags.nostream();
