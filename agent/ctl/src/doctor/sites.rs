@@ -5,10 +5,8 @@ use super::notes::Notes;
 use crate::access::cluster::Cluster;
 use garden_report::diagnosis::Check;
 use garden_report::rest::cluster::host_and_port;
-use proto::config::SyncMode;
-use proto::config::{CrossSite, parse_bool};
-use proto::core::judge::defaults::joined;
-use proto::core::judge::sites::Sites;
+use proto::config::{CrossSite, SyncMode, parse_bool};
+use proto::core::judge::sites::{Sites, applies_setting};
 use std::collections::BTreeMap;
 
 const CHECK: Check = Check::Sites;
@@ -61,9 +59,15 @@ pub fn loss(patient: &Patient<'_>, notes: &mut Notes) {
             notes.warn(CHECK, text);
         }
     }
-    if config.synchronous_cross_site.wants_local() {
-        let text = "commits stay in the leader's site, as synchronous_cross_site asks, so its loss can lose commits";
-        return notes.else_pass(CHECK, patient.keys(), text);
+    let setting = config.synchronous_cross_site;
+    let is_unordered = setting == CrossSite::Balanced && config.synchronous_mode != SyncMode::On;
+    if setting.wants_local() || is_unordered {
+        // The operator has chosen a value under which commits need not leave the leader's site.
+        if has_several {
+            let text = "as synchronous_cross_site allows, commits may be in the leader's site only";
+            notes.else_pass(CHECK, patient.statuses().evidence, text);
+        }
+        return;
     }
     commits(cluster, notes);
     if has_several && cluster.leader().is_some() {
@@ -84,9 +88,9 @@ fn rewinds(cluster: &Cluster) -> bool {
 fn members(cluster: &Cluster, has_several: bool, notes: &mut Notes) {
     let matters = has_several || cluster.config.synchronous_cross_site == CrossSite::RemoteOnly;
     for (name, record) in cluster.members() {
-        if !joined::applies_defaults(record) && (matters || record.site.is_none()) {
+        if !applies_setting(record) && (matters || record.site.is_none()) {
             let text = format!(
-                "{name} runs Patroni or an older agent, which ignores synchronous_cross_site while it leads: upgrade it"
+                "{name} runs Patroni 4 or an older agent, which ignores synchronous_cross_site while it leads: upgrade it"
             );
             notes.warn(CHECK, text);
         } else if record.site.is_none() {
@@ -104,12 +108,7 @@ fn members(cluster: &Cluster, has_several: bool, notes: &mut Notes) {
 /// Reports commits that the leader's site acknowledges alone, and those that depend on one remote standby.
 fn commits(cluster: &Cluster, notes: &mut Notes) {
     let (view, scope) = (&cluster.view, &cluster.scope);
-    let is_off = match cluster.config.synchronous_cross_site {
-        CrossSite::Any => true,
-        // It has no effect in quorum mode.
-        CrossSite::Balanced => cluster.config.synchronous_mode == SyncMode::Quorum,
-        _ => false,
-    };
+    let is_off = cluster.config.synchronous_cross_site == CrossSite::Any;
     let mut config = cluster.config.clone();
     if is_off {
         config.synchronous_cross_site = CrossSite::PreferRemote;
