@@ -34,6 +34,9 @@ pub(super) struct Tally {
 }
 
 /// Counts the responses. The error is the verdict for the first peer that rules this member out.
+///
+/// The last holder of the lock is never preferred, even if `/sync` does not name it. After a failed promotion, it would
+/// take the lock again before the wait for it ends.
 pub(super) fn count(race: &Race<'_>, ballot: Ballot) -> Result<Tally, Verdict> {
     let Race {
         me, view, config, ..
@@ -91,8 +94,6 @@ pub(super) fn count(race: &Race<'_>, ballot: Ballot) -> Result<Tally, Verdict> {
         if status.position == Lsn::NONE {
             continue;
         }
-        // `/sync` does not name a member that has given the lock up after a failed promotion. It would take the lock
-        // again before the wait for it ends.
         let had_turn = is_former(&peer) || race.last.leader.as_ref() == Some(&peer);
         let may_block = !named && may_lead && !had_turn && (voter || !voting);
         if let Some(verdict) = preference::preferred(race, &peer, status).filter(|_| may_block) {
