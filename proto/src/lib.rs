@@ -42,6 +42,7 @@ pub mod ids;
 pub mod lease;
 pub mod procedure;
 pub mod time;
+pub mod typed;
 pub mod units;
 pub mod version;
 pub mod wal;

@@ -3,6 +3,7 @@
 use super::backup::Syntax;
 use super::value::{parse_bool, parse_int, parse_real, python_int, python_text};
 use proto::config::garden::Millis;
+use proto::typed::Unit;
 use serde_json::Value;
 
 /// The type of a value in its canonical spelling. Patroni also accepts other spellings, such as `"30"` for 30 and `on`
@@ -21,7 +22,9 @@ pub enum Form {
     Ports,
     /// A whole number, or a text with a unit.
     Amount,
-    /// Seconds, or a text with `ms`, `s` or `min`, within these limits.
+    /// A whole number of this unit, or a text with another unit.
+    Count(Unit),
+    /// Seconds, or a text with a unit, within these limits.
     Time((Millis, Millis)),
     /// A text with this syntax.
     Parsed(Syntax),
@@ -63,6 +66,7 @@ impl Form {
             Self::Amount => ["s", "B"]
                 .iter()
                 .any(|unit| parse_real(value, Some(unit)).is_some()),
+            Self::Count(unit) => unit.count(&python_text(value)).is_some(),
             Self::Time(limits) => Millis::is_within(value, limits),
             Self::Parsed(syntax) => {
                 Syntax::text(value).is_some_and(|text| text.is_empty() || syntax.accepts(&text))
@@ -89,6 +93,7 @@ impl Form {
             Self::Number(_) | Self::Whole => "a whole number",
             Self::Ports => "a port, or ports from 1 to 65535 that are separated by commas",
             Self::Amount => "a number, with a unit if it is a text (30, '5min', '1MB')",
+            Self::Count(unit) => unit.expected(),
             Self::Time((least, most)) => {
                 return format!("a time from {least} to {most}, such as 1500ms, 10s or 2min");
             }

@@ -339,7 +339,7 @@ impl From<&Setting> for Key {
     fn from(setting: &Setting) -> Self {
         let form = match setting.kind {
             Kind::Flag => Flag,
-            Kind::Number => Number(0),
+            Kind::Number => setting.unit().map_or(Number(0), Form::Count),
             Kind::Time => Form::Time(setting.limits()),
         };
         key(setting.name, form, setting.default, setting.meaning)

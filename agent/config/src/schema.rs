@@ -48,6 +48,7 @@ fn property(all: &[Described], described: &Described) -> Value {
     let text = json!({"type": "string"});
     let texts = json!({"type": "array", "items": text});
     let pair = json!({"type": ["string", "object"]});
+    let typed = json!({"type": "string", "pattern": "^ *[0-9.]+( *[A-Za-z]+[, ]*[0-9.]*)* *$"});
     let mut found = match key.form {
         // Numbers are allowed, because YAML reads an all-digit name or password as a number.
         Form::Text => json!({"type": ["string", "number", "null"]}),
@@ -61,10 +62,8 @@ fn property(all: &[Described], described: &Described) -> Value {
         Form::Ports => json!({"anyOf": [
             {"type": ["integer", "null"]}, {"type": "string", "pattern": "^ *[0-9]+ *(, *[0-9]+ *)*$"},
         ]}),
-        Form::Time(_) => json!({"anyOf": [
-            {"type": ["number", "null"], "minimum": 0},
-            {"type": "string", "pattern": "^\\s*[0-9.]+\\s*(ms|s|min)?\\s*$"},
-        ]}),
+        Form::Count(_) => json!({"anyOf": [{"type": ["integer", "null"], "minimum": 0}, typed]}),
+        Form::Time(_) => json!({"anyOf": [{"type": ["number", "null"], "minimum": 0}, typed]}),
         Form::Amount => json!({"anyOf": [
             {"type": ["integer", "null"]},
             {"type": "string", "pattern": "^-?[0-9.]+ *(B|kB|MB|GB|TB|us|ms|s|min|h|d)?$"},

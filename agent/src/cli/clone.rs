@@ -236,10 +236,15 @@ fn method(args: &Args, backup: &Map<String, Value>, scope: &Value) -> Result<Val
     if let Some(script) = &after {
         fs::read(script).with_context(|| format!("could not read {}", script.display()))?;
     }
+    // The file is read later, when `10 minutes ago` would be another time.
+    let to = match args.to.as_deref().map(super::recover::target).transpose()? {
+        Some(crate::backup::recovery::Target::Time(time)) => Some(time.to_string()),
+        _ => None,
+    };
     Ok(json!({
         "from": from.context("the original's file does not name its repository: add --from")?,
         "stanza": stanza.context("the original's file has no scope: add --stanza")?,
-        "to": args.to,
+        "to": to,
         "timeline": args.timeline,
         "accept_short": args.accept_short.then_some(true),
         "backup": args.backup,

@@ -10,8 +10,7 @@ use anyhow::{Context, Result, bail, ensure};
 use garden_config::{AgentConfig, Loader, Location, env};
 use garden_ctl::moment;
 use garden_report::text::printable;
-use jiff::Timestamp;
-use jiff::tz::TimeZone;
+use jiff::ZonedDateTime;
 use proto::procedure::Label;
 use proto::wal::Timeline;
 use std::io::Write;
@@ -117,28 +116,12 @@ pub fn main(args: &Args) -> Result<()> {
     result
 }
 
-fn target(text: &str) -> Result<Target> {
-    if text.trim().eq_ignore_ascii_case("latest") {
-        return Ok(Target::Latest);
+/// Reads the value of `--to`.
+pub(super) fn target(text: &str) -> Result<Target> {
+    match moment::target(text, &ZonedDateTime::now()) {
+        Ok(time) => Ok(time.map_or(Target::Latest, Target::Time)),
+        Err((what, advice)) => bail!("{what}: {advice}"),
     }
-    ensure!(
-        !Label::is_in(text),
-        "{text:?} is the label of a backup, not a time: name the backup with --backup, and give --to a time or latest"
-    );
-    let parsed = moment::parse(text, &TimeZone::system());
-    if let Some(advice) = parsed.as_ref().err().and_then(moment::Unclear::advice) {
-        bail!("{text:?} is ambiguous: {advice}");
-    }
-    let micros = parsed.ok().and_then(|stamp| stamp.micros());
-    let time = micros.and_then(|micros| Timestamp::from_microsecond(micros).ok());
-    let time = time.with_context(|| {
-        format!("{text:?} is not a time: write it as in '2026-11-25 04:05:06+01', or use latest")
-    })?;
-    ensure!(
-        time <= Timestamp::now(),
-        "the target {time} lies in the future: check its zone"
-    );
-    Ok(Target::Time(time))
 }
 
 fn request(args: &Args, config: &AgentConfig, target: Target, work: &Path) -> Result<Request> {

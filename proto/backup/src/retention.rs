@@ -5,6 +5,7 @@
 
 use crate::{Catalog, Kind};
 use proto::time::WallTime;
+use proto::typed::Unit;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
@@ -31,14 +32,14 @@ impl FromStr for Keep {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
-        let digits = text.trim_end_matches(['d', 'w']);
-        let number = digits.parse().ok().filter(|n| (1..=100_000).contains(n));
-        match (number, text.get(digits.len()..)) {
-            (Some(count), Some("")) => Ok(Self::Full(count)),
-            (Some(days), Some("d")) => Ok(Self::Days(days)),
-            (Some(weeks), Some("w")) => Ok(Self::Days(weeks * 7)),
-            _ => Err(()),
-        }
+        let is_plain = text.trim().parse::<u64>().is_ok();
+        let number = Unit::Days.count(text).and_then(|n| u32::try_from(n).ok());
+        let number = number.filter(|n| (1..=700_000).contains(n)).ok_or(())?;
+        Ok(if is_plain {
+            Self::Full(number)
+        } else {
+            Self::Days(number)
+        })
     }
 }
 
@@ -145,6 +146,17 @@ pub fn evident_days(catalog: &Catalog, now: WallTime) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn keep_is_whole_days_or_a_plain_number_of_backups() {
+        for text in ["28d", "28D", "28 days", "4 Weeks"] {
+            assert_eq!(text.parse(), Ok(Keep::Days(28)), "{text}");
+        }
+        assert_eq!("4".parse(), Ok(Keep::Full(4)));
+        for text in ["0", "0d", "3m", "3M", "3 months", "12h", "1.5", "-4"] {
+            assert_eq!(text.parse::<Keep>(), Err(()), "{text}");
+        }
+    }
 
     /// Each step is `SOURCE:KEEP`. An exclamation mark adds options that have meant 30 days.
     fn applied(steps: &str) -> String {

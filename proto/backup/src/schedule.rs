@@ -3,19 +3,10 @@
 use jiff::civil::{Date, Time};
 use jiff::tz::Offset;
 use proto::time::WallTime;
+use proto::typed::{self, WEEKDAYS};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
-
-const WEEKDAYS: [&str; 7] = [
-    "monday",
-    "tuesday",
-    "wednesday",
-    "thursday",
-    "friday",
-    "saturday",
-    "sunday",
-];
 
 /// The words that stand alone, and their intervals in hours.
 const INTERVALS: [(&str, u16); 4] = [
@@ -31,7 +22,7 @@ const INTERVALS: [(&str, u16); 4] = [
 /// |---|---|
 /// | `hourly`, `daily`, `weekly`, `monthly` | that long after the last time; a month has 30 days |
 /// | `daily 02:00` | every day |
-/// | `sun 02:00`, `mon,thu 02:00` | on these days |
+/// | `sun 02:00`, `mon,thu 02:00`, `mon-sat 02:00 UTC` | on these days |
 /// | `monthly 2 03:30` | on this day of each month, or on the last day of a shorter month |
 /// | `off` | never |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -118,15 +109,21 @@ fn parse_time(text: &str) -> Option<Time> {
 
 fn parse_weekdays(text: &str) -> Option<[bool; 7]> {
     let mut days = [false; 7];
-    for word in text.split(',').map(str::trim) {
-        days[WEEKDAYS
-            .iter()
-            .position(|day| word == *day || word == &day[..3])?] = true;
+    let day = |word: &str| typed::position(&WEEKDAYS, word.trim());
+    for item in typed::list(text) {
+        let (first, last) = item.split_once('-').unwrap_or((item, item));
+        let (first, last) = (day(first)?, day(last)?);
+        // A range may cross the end of the week.
+        for at in first..=last + if last < first { 7 } else { 0 } {
+            days[at % 7] = true;
+        }
     }
-    Some(days)
+    days.contains(&true).then_some(days)
 }
 
 fn parse_rule(text: &str) -> Option<Rule> {
+    let text = text.trim_end();
+    let text = text.strip_suffix("utc").unwrap_or(text);
     Some(match text.split_whitespace().collect::<Vec<_>>()[..] {
         // YAML reads a bare `off` as false.
         ["off" | "false"] => Rule::Off,
@@ -220,11 +217,16 @@ mod tests {
         for (text, meaning) in [
             (" Sunday  2:00", Schedule::FULL),
             ("mon, tue,wed,thu,fri,sat,sun 02:00", Schedule::INCREMENTAL),
+            ("sun 02:00 UTC", Schedule::FULL),
+            ("Mon-Sat, sun 02:00", Schedule::INCREMENTAL),
+            ("thurs - wed 2:00", Schedule::INCREMENTAL),
             ("WEEKLY", Schedule::VERIFY),
             ("False", Schedule::OFF),
         ] {
             assert_eq!(text.parse(), Ok(meaning));
         }
+        let weekend: Schedule = "sat-mon 03:00".parse().unwrap();
+        assert_eq!(weekend.to_string(), "mon,sat,sun 03:00");
     }
 
     #[test]
@@ -241,7 +243,8 @@ mod tests {
             "monthly 0 02:00",
             "monthly 32 02:00",
             "mon thu 02:00",
-            "mon, 02:00",
+            "mon- 02:00",
+            ", 02:00",
             "0 2 * * 0",
         ] {
             assert!(text.parse::<Schedule>().is_err(), "{text}");

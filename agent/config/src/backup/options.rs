@@ -121,16 +121,7 @@ pub(crate) fn former_keep(
 /// A value of `archive-timeout` in whole seconds, the only form that every pgBackRest reads: older versions know no
 /// units, and newer ones no fractions.
 pub(crate) fn seconds(text: &str) -> Option<u32> {
-    let text = text.to_lowercase();
-    let number = text.trim_end_matches(char::is_alphabetic);
-    let unit = match text.get(number.len()..)? {
-        "ms" => 0.001,
-        "" | "s" => 1.0,
-        "m" | "min" => 60.0,
-        "h" => 3600.0,
-        "d" => 86400.0,
-        _ => return None,
-    };
-    let seconds = number.trim_end().parse::<f64>().ok()? * unit;
+    // pgBackRest reads `5M` as minutes.
+    let seconds = proto::typed::duration_or_seconds(&text.to_lowercase())?.as_secs_f64();
     (seconds > 0.0 && seconds <= 86400.0).then(|| seconds.ceil() as u32)
 }

@@ -1,6 +1,6 @@
 //! The values of `garden.backup` that have a syntax of their own.
 
-use crate::value::{self, parse_int, python_text};
+use crate::value::{self, python_text};
 use garden_backup::Schedule;
 use garden_backup::retention::Keep;
 use serde_json::Value;
@@ -52,8 +52,7 @@ impl Syntax {
 
     /// A smaller limit than four segments would drop WAL in normal operation.
     pub(crate) fn bytes(text: &str) -> Option<u64> {
-        let bytes = parse_int(&Value::from(text), Some("B"))?;
-        u64::try_from(bytes).ok().filter(|bytes| *bytes >= 64 << 20)
+        proto::typed::size(text).filter(|bytes| *bytes >= 64 << 20)
     }
 
     /// Describes the valid values.
@@ -63,7 +62,7 @@ impl Syntax {
             Self::Location => "an absolute path, or s3://bucket/path",
             Self::Stanza => "a name of letters, digits, '_', '-' and '.'",
             Self::Schedule => {
-                "a schedule such as 'daily 02:00', 'mon,thu 02:00', 'monthly 2 03:30', 'weekly' or 'off'"
+                "a schedule such as 'daily 02:00', 'mon,thu 02:00', 'mon-sat 02:00', 'monthly 2 03:30' (all in UTC), 'weekly' or 'off'"
             }
             Self::Keep => "days or weeks, such as 14d or 4w, or a number of full backups",
             Self::Size => "a size of at least 64MB, such as 16GB",

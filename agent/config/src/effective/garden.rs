@@ -177,11 +177,8 @@ fn normalized(form: Form, value: Value) -> Value {
     match form {
         Form::Flag => parse_bool(&value).map_or(value, Value::Bool),
         Form::Text if form.takes(&value) => Value::String(python_text(&value)),
-        Form::TextOrTexts if let Some(text) = value.as_str() => text
-            .split(',')
-            .map(str::trim)
-            .filter(|one| !one.is_empty())
-            .collect(),
+        Form::TextOrTexts if let Some(text) = value.as_str() => proto::typed::list(text).collect(),
+        Form::Count(unit) => unit.count(&python_text(&value)).map_or(value, Value::from),
         _ => value,
     }
 }

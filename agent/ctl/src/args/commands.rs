@@ -215,6 +215,7 @@ pub struct Switchover {
         long,
         value_name = "SECONDS",
         default_value_t = 1800,
+        value_parser = super::values::seconds(0..=proto::config::SECONDS_MAX),
         requires = "preferred"
     )]
     pub calm_for: u64,
@@ -413,7 +414,7 @@ pub struct PromoteCluster {
     #[arg(long, value_name = "LSN")]
     pub after: Option<proto::wal::Lsn>,
     /// How long to wait for that position
-    #[arg(long, value_name = "SECONDS", default_value_t = 30, requires = "after", value_parser = clap::value_parser!(u64).range(1..=3600))]
+    #[arg(long, value_name = "SECONDS", default_value_t = 30, requires = "after", value_parser = super::values::seconds(1..=3600))]
     pub timeout: u64,
     #[command(flatten)]
     pub force: Force,

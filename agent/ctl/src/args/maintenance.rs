@@ -17,7 +17,7 @@ pub struct Roll {
     #[arg(long)]
     pub all: bool,
     /// Restart exactly this member, even if it has nothing pending. Can be repeated
-    #[arg(long = "member", value_name = "NAME", conflicts_with = "all")]
+    #[arg(long = "member", value_name = "NAME", conflicts_with = "all", value_delimiter = ',', value_parser = super::values::item)]
     pub members: Vec<String>,
     /// Restart each member with this shell command, which gets the name of the member in $1
     #[arg(long, value_name = "CMD")]
@@ -29,10 +29,10 @@ pub struct Roll {
     #[arg(long)]
     pub analyze: bool,
     /// How long a standby fails the check /replica before its restart
-    #[arg(long, value_name = "SECONDS", default_value_t = 3)]
+    #[arg(long, value_name = "SECONDS", default_value_t = 3, value_parser = super::values::seconds(0..=proto::config::SECONDS_MAX))]
     pub drain: u64,
     /// How long a member may take to start, and then to make progress in catching up
-    #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = clap::value_parser!(u64).range(1..=3000))]
+    #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = super::values::seconds(1..=3000))]
     pub timeout: u64,
     #[command(flatten)]
     pub force: Force,

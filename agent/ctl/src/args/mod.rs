@@ -7,6 +7,7 @@ mod monitoring;
 mod procedures;
 mod setup;
 mod sites;
+mod values;
 
 pub use backup::*;
 pub use commands::*;
@@ -376,6 +377,24 @@ mod tests {
             panic!("edit-config")
         };
         assert_eq!(edit.set, ["a=1", "b=2"], "lists are collected");
+    }
+
+    #[test]
+    fn seconds_may_have_a_unit_and_lists_commas() {
+        let Ok(Command::Roll(roll)) = parsed("roll --timeout 5MIN --member a,b --member c") else {
+            panic!("roll")
+        };
+        assert_eq!(
+            (roll.timeout, roll.members.join(" ")),
+            (300, "a b c".into())
+        );
+        for line in [
+            "roll --timeout 1h",
+            "roll --timeout 1500ms",
+            "roll --member a,",
+        ] {
+            assert!(parsed(line).is_err(), "{line}");
+        }
     }
 
     #[test]

@@ -20,10 +20,10 @@ pub struct Course {
     #[arg(long)]
     pub finish: bool,
     /// Leave out a member whose machine is lost or switched off. Can be repeated
-    #[arg(long, value_name = "MEMBER")]
+    #[arg(long, value_name = "MEMBER", value_delimiter = ',', value_parser = super::values::item)]
     pub without: Vec<String>,
     /// How long a member may take to start, or to make progress in cloning or archiving
-    #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = clap::value_parser!(u64).range(1..=86400))]
+    #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = super::values::seconds(1..=86400))]
     pub timeout: u64,
     #[command(flatten)]
     pub force: Force,
@@ -52,7 +52,7 @@ pub struct Upgrade {
 
 #[derive(Clone, Debug, Args)]
 pub struct Restore {
-    /// Keep the commits up to this time, such as '2026-11-25 04:05:06+01'. Without a zone it is local time. 'latest' is the end of the archive
+    /// Keep the commits up to this time, such as '2026-11-25 04:05:06+01', 'yesterday 14:05' or '10 minutes ago'. Without a zone it is local time. 'latest' is the end of the archive
     #[arg(long, value_name = "TIME", required_unless_present_any = ["back", "finish", "copy"])]
     pub to: Option<String>,
     /// Follow this timeline of the archive instead of the cluster's own history

@@ -6,7 +6,8 @@ use std::path::PathBuf;
 #[derive(Clone, Debug, Args)]
 pub struct Init {
     /// The hosts, as NAME=ADDRESS,... The first three also run etcd
-    pub hosts: String,
+    #[arg(required = true)]
+    pub hosts: Vec<String>,
     /// Where backups are kept: a directory that all hosts share, s3://bucket/path, or none
     #[arg(long, value_name = "REPOSITORY")]
     pub backup: String,
@@ -16,7 +17,7 @@ pub struct Init {
     /// The new directory for the secrets and the bundles. Default: the name of the cluster
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
-    /// Another name or address under which applications reach the cluster. May be repeated
+    /// Another name or address under which applications reach the cluster. May be a list, or repeated
     #[arg(long, value_name = "NAME")]
     pub also: Vec<String>,
     /// Major version of PostgreSQL. Default: the newest that a host has
@@ -116,14 +117,14 @@ pub struct Install {
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// The member NAME of etcd. MEMBERS is a list such as node1=10.0.0.1,node2=10.0.0.2,node3=10.0.0.3
-    #[arg(long, num_args = 2, value_names = ["NAME", "MEMBERS"], action = clap::ArgAction::Set)]
+    #[arg(long, num_args = 2.., value_names = ["NAME", "MEMBERS"], action = clap::ArgAction::Set)]
     pub etcd: Vec<String>,
     /// With --etcd: join a running etcd, after `etcdctl member add`
     #[arg(long, requires = "etcd")]
     pub join: bool,
     /// HAProxy for these members: port 5000 for writes, 5001 for reads
-    #[arg(long, value_name = "MEMBERS")]
-    pub haproxy_for: Option<String>,
+    #[arg(long, value_name = "MEMBERS", num_args = 1.., action = clap::ArgAction::Set)]
+    pub haproxy_for: Option<Vec<String>>,
     /// HAProxy with your own haproxy.cfg
     #[arg(long, value_name = "FILE", conflicts_with = "haproxy_for")]
     pub haproxy: Option<PathBuf>,
@@ -143,12 +144,13 @@ pub struct MakeCerts {
     /// The directory with ca.key, which is made if it is missing. DIR/NAME is for the member NAME
     pub dir: PathBuf,
     /// The members, as NAME=ADDRESS,...
-    pub members: String,
-    /// Another name or address under which applications reach PostgreSQL. May be repeated, and is kept in DIR/also
+    #[arg(required = true)]
+    pub members: Vec<String>,
+    /// Another name or address under which applications reach PostgreSQL. May be a list or repeated, and is kept in DIR/also
     #[arg(long, value_name = "NAME")]
     pub also: Vec<String>,
     /// How long the members' certificates are valid
-    #[arg(long, default_value = "1825", value_parser = clap::value_parser!(u32).range(1..1_000_000))]
+    #[arg(long, default_value = "1825", value_parser = super::values::count::<u32>(proto::typed::Unit::Days, 1..=999_999))]
     pub days: u32,
     /// Replace the certificates of the named members. The authority stays
     #[arg(long)]

@@ -28,7 +28,7 @@ pub struct SwitchoverSite {
     #[arg(long, value_name = "CMD")]
     pub route_command: Option<String>,
     /// How long this site may take to stop and the other site to replay all WAL, before the command goes back
-    #[arg(long, value_name = "SECONDS", default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    #[arg(long, value_name = "SECONDS", default_value_t = 30, value_parser = super::values::seconds(1..=3600))]
     pub timeout: u64,
     /// Cancel an interrupted switchover instead of continuing it
     #[arg(long)]

@@ -172,7 +172,10 @@ pub fn scheduled(text: &str) -> CtlResult<Option<Stamp>> {
                  (e.g. ISO 8601)"
             ),
             unclear.advice().unwrap_or_else(|| {
-                format!("write it like {}, or like 'sunday 03:00'", example_time())
+                format!(
+                    "write it like {}, 'sunday 03:00' or 'in 2 hours'",
+                    example_time()
+                )
             }),
         ),
     }

@@ -1,14 +1,19 @@
 //! Reads the times that operators give. Each part of the text is understood, or the text is refused.
 
 use garden_report::rest::stamp::Stamp;
+use jiff::civil::Date;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
+use proto::procedure::Label;
+use proto::typed;
 
 /// Why a text does not name exactly one moment.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Unclear {
     /// It is no timestamp.
     Malformed,
+    /// It is the name of a backup.
+    Label,
     /// It has this abbreviation, which the local zone did not use at that time.
     Abbreviation(String),
     /// The clocks were changed at that local time. This is the usual reading.
@@ -20,6 +25,7 @@ impl Unclear {
     pub fn advice(&self) -> Option<String> {
         match self {
             Self::Malformed => None,
+            Self::Label => Some("that is the label of a backup: give a time".into()),
             Self::Abbreviation(name) => Some(format!(
                 "{name} is not this machine's time zone: replace it with an offset such as +01, or a name such as Europe/Berlin"
             )),
@@ -35,7 +41,21 @@ impl Unclear {
 /// # Errors
 /// The text does not name exactly one moment.
 pub fn parse(text: &str, local: &TimeZone) -> Result<Stamp, Unclear> {
-    let text = text.trim();
+    parse_at(text, &Timestamp::now().to_zoned_datetime(local.clone()))
+}
+
+/// Like [`parse`]. Words such as `yesterday` and `ago` refer to `now`, whose zone is the local one.
+///
+/// # Errors
+/// The text does not name exactly one moment.
+pub fn parse_at(text: &str, now: &ZonedDateTime) -> Result<Stamp, Unclear> {
+    let (text, local) = (text.trim(), now.time_zone());
+    if Label::is_in(text) {
+        return Err(Unclear::Label);
+    }
+    if let Some(time) = relative(text, now) {
+        return with_offset(&time);
+    }
     if let Some(seconds) = text
         .strip_prefix('@')
         .and_then(|digits| digits.parse().ok())
@@ -47,8 +67,9 @@ pub fn parse(text: &str, local: &TimeZone) -> Result<Stamp, Unclear> {
     let (text, zone) = named
         .as_ref()
         .map_or((text, local), |(rest, zone)| (rest, zone));
-    let today = Timestamp::now().to_zoned_datetime(zone.clone()).date();
-    let stamp = Stamp::parse_loosely(text, today).ok_or(Unclear::Malformed)?;
+    let today = now.with_time_zone(zone.clone()).date();
+    let stamp = with_dates(text, today).and_then(|text| Stamp::parse_loosely(&text, today));
+    let stamp = stamp.ok_or(Unclear::Malformed)?;
     if stamp.micros().is_some() {
         return named.is_none().then_some(stamp).ok_or(Unclear::Malformed);
     }
@@ -69,6 +90,78 @@ pub fn parse(text: &str, local: &TimeZone) -> Result<Stamp, Unclear> {
         true => Err(Unclear::Ambiguous(usual)),
         false => Ok(usual),
     }
+}
+
+/// Reads the target of a recovery. `None` is `latest`, the end of the archive.
+///
+/// # Errors
+/// What is wrong, and what to write instead.
+pub fn target(text: &str, now: &ZonedDateTime) -> Result<Option<Timestamp>, (String, String)> {
+    if text.trim().eq_ignore_ascii_case("latest") {
+        return Ok(None);
+    }
+    let refused = |what: &str, advice: &str| Err((format!("{text:?} is {what}"), advice.into()));
+    let micros = match parse_at(text, now) {
+        Ok(stamp) => stamp.micros(),
+        Err(Unclear::Label) => {
+            return refused(
+                "the label of a backup, not a time",
+                "name the backup with --backup, and give --to a time or latest",
+            );
+        }
+        Err(unclear) => match unclear.advice() {
+            Some(advice) => return refused("ambiguous", &advice),
+            None => None,
+        },
+    };
+    match micros.and_then(|micros| Timestamp::from_microsecond(micros).ok()) {
+        None => refused(
+            "not a time",
+            "write it as in '2026-11-25 04:05:06+01', 'yesterday 14:05' or '10 minutes ago', or use --to latest",
+        ),
+        Some(time) if time > now.timestamp() => Err((
+            format!(
+                "the target lies in the future: {}",
+                echo(time, now.time_zone())
+            ),
+            "check its zone".into(),
+        )),
+        Some(time) => Ok(Some(time)),
+    }
+}
+
+/// Shows how a time was understood.
+pub fn echo(time: Timestamp, local: &TimeZone) -> String {
+    let local = time.to_zoned_datetime(local.clone());
+    let local = local.strftime("%Y-%m-%d %H:%M:%S%.f %Z (%:z)");
+    format!("{local} in this machine's zone, which is {time}")
+}
+
+/// Reads `10 minutes ago` and `in 2h`, in whole seconds. Without such a word, `14h` may be a time of day.
+fn relative(text: &str, now: &ZonedDateTime) -> Option<ZonedDateTime> {
+    let whole = Timestamp::from_second(now.timestamp().as_second()).ok()?;
+    let time = match (text.split_once(' ')?, text.rsplit_once(' ')?) {
+        (_, (span, word)) if word.eq_ignore_ascii_case("ago") => {
+            whole.checked_sub(typed::duration(span)?)
+        }
+        ((word, span), _) if word.eq_ignore_ascii_case("in") => {
+            whole.checked_add(typed::duration(span)?)
+        }
+        _ => return None,
+    };
+    Some(time.ok()?.to_zoned_datetime(now.time_zone().clone()))
+}
+
+/// Replaces the words for days with their dates.
+fn with_dates(text: &str, today: Date) -> Option<String> {
+    let word = |word: &str| match word.trim_end_matches(',').to_lowercase().as_str() {
+        "yesterday" => Some(today.yesterday().ok()?.to_string()),
+        "today" => Some(today.to_string()),
+        "tomorrow" => Some(today.tomorrow().ok()?.to_string()),
+        _ => Some(word.to_owned()),
+    };
+    let words: Option<Vec<String>> = text.split_whitespace().map(word).collect();
+    Some(words?.join(" "))
 }
 
 /// Splits off a last word such as `Europe/Berlin`.
@@ -100,8 +193,6 @@ mod tests {
             "2026-11-25 14:05:06+01",
             "2026-11-25 02:05:06 PM",
             "25.11.2026 14:05:06 CET",
-            "20261125-140506",
-            "20261125-140506F",
             "Wed Nov 25 14:05:06 CET 2026",
             "Wed 25 Nov 2026 02:05:06 PM CET",
             "Wed, 25 Nov 2026 14:05:06 CET",
@@ -129,6 +220,47 @@ mod tests {
         }
     }
 
+    /// The clocks were put back in the night before.
+    fn aimed(text: &str) -> Result<String, String> {
+        let now = "2026-10-25T08:00:00.7[Europe/Berlin]"
+            .parse()
+            .expect("a time");
+        let found = target(text, &now).map_err(|(what, advice)| format!("{what}: {advice}"))?;
+        Ok(found.map_or_else(|| "latest".into(), |time| time.to_string()))
+    }
+
+    #[test]
+    fn a_target_may_be_relative() {
+        for (text, meant) in [
+            ("Latest", "latest"),
+            ("yesterday 14:05", "2026-10-24T12:05:00Z"),
+            ("14:05 Yesterday", "2026-10-24T12:05:00Z"),
+            ("yesterday at 2pm UTC", "2026-10-24T14:00:00Z"),
+            ("today, 7:30", "2026-10-25T06:30:00Z"),
+            ("10 minutes ago", "2026-10-25T06:50:00Z"),
+            ("12H AGO", "2026-10-24T19:00:00Z"),
+            ("2026-10-25 04:05:06.5", "2026-10-25T03:05:06.5Z"),
+        ] {
+            assert_eq!(aimed(text).as_deref(), Ok(meant), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_target_that_is_refused_names_the_cause() {
+        for (text, cause) in [
+            ("20261024-040506F", "--backup"),
+            (" 20261024-040506f UTC", "--backup"),
+            ("20261023-040506F_20261024-040506I", "--backup"),
+            ("today 02:30", "the clocks were changed"),
+            ("08:05", "future: 2026-10-25 08:05:00 CET (+01:00)"),
+            ("in 1h", "future"),
+            ("tomorrow 03:00", "future"),
+            ("12h", "not a time"),
+        ] {
+            assert!(aimed(text).is_err_and(|it| it.contains(cause)), "{text}");
+        }
+    }
+
     #[test]
     fn no_part_of_a_time_is_dropped() {
         for text in [
@@ -141,6 +273,12 @@ mod tests {
             "2026-11-25 noon",
             "Mon Nov 25 14:05:06 2026",
             "1801011210",
+            "20261125-140506",
+            "20261125-140506F",
+            "yesterday 2026-11-25 14:05",
+            "14h",
+            "10 ago",
+            "in 10 minutes ago",
             "2026-10-25 02:30",
             "2026-03-29 02:30",
             "2026-11-25 14:05+01 Asia/Tokyo",

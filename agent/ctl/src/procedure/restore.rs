@@ -11,11 +11,10 @@ use crate::args::Restore;
 use crate::error::{CtlError, CtlResult, chain, declined, says};
 use crate::output::moment;
 use crate::say;
-use jiff::Timestamp;
-use jiff::tz::TimeZone;
+use jiff::ZonedDateTime;
 use proto::config::ClusterConfig;
 use proto::ids::MemberName;
-use proto::procedure::{Goal, LATEST, Label, Procedure, Recovery, Report, Step};
+use proto::procedure::{Goal, LATEST, Procedure, Recovery, Report, Step};
 use proto::wal::Timeline;
 
 /// `restore`.
@@ -54,46 +53,14 @@ pub async fn restore(session: &Session, args: Restore) -> CtlResult<()> {
 
 /// Reads the value of `--to`, and prints how it was understood.
 pub fn goal(text: &str) -> CtlResult<Goal> {
-    if text.trim().eq_ignore_ascii_case("latest") {
+    let now = ZonedDateTime::now();
+    let target = moment::target(text, &now).or_else(|(what, advice)| says(what, advice))?;
+    let Some(time) = target else {
         say!("Target: the end of the archive.");
         return Ok(Goal::Restore(LATEST));
-    }
-    let (time, echo) = target(text, &TimeZone::system(), Timestamp::now())?;
-    say!("Target: {echo}.");
-    Ok(Goal::Restore(time.as_microsecond()))
-}
-
-/// The target, and how it was understood.
-fn target(text: &str, zone: &TimeZone, now: Timestamp) -> CtlResult<(Timestamp, String)> {
-    if Label::is_in(text) {
-        return says(
-            format!("{text:?} is the label of a backup, not a time"),
-            "name the backup with --backup, and give --to a time or latest",
-        );
-    }
-    let parsed = moment::parse(text, zone);
-    if let Some(advice) = parsed.as_ref().err().and_then(moment::Unclear::advice) {
-        return says(format!("{text:?} is ambiguous"), advice);
-    }
-    let micros = parsed.ok().and_then(|stamp| stamp.micros());
-    let Some(time) = micros.and_then(|micros| Timestamp::from_microsecond(micros).ok()) else {
-        return says(
-            format!("{text:?} is not a time"),
-            "write it as in '2026-11-25 04:05:06+01', or use --to latest",
-        );
     };
-    let local = time.to_zoned_datetime(zone.clone());
-    let echo = format!(
-        "{} in this machine's zone, which is {time}",
-        local.strftime("%Y-%m-%d %H:%M:%S%.f %Z (%:z)")
-    );
-    match time > now {
-        true => says(
-            format!("the target lies in the future: {echo}"),
-            "check its zone",
-        ),
-        false => Ok((time, echo)),
-    }
+    say!("Target: {}.", moment::echo(time, now.time_zone()));
+    Ok(Goal::Restore(time.as_microsecond()))
 }
 
 async fn planned(
@@ -321,38 +288,3 @@ async fn prepare(run: &mut Run<'_>, args: &Restore) -> CtlResult<()> {
 const KEPT: &str = "the copy was not accepted, and stays open for queries. The cluster is unchanged. \
     Repeat the command with the same or another time, or remove the copy with `gardenctl restore --back`. \
     `gardenctl restore --copy` opens a copy without asking";
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_label_of_a_backup_is_not_read_as_a_time() {
-        for label in [
-            "20261125-040506F",
-            " 20261125-040506f UTC",
-            "20261125-040506F_20261126-040506I",
-        ] {
-            let refused = target(label, &TimeZone::UTC, Timestamp::MAX).expect_err("a label");
-            assert!(refused.advice().is_some_and(|it| it.contains("--backup")));
-        }
-    }
-
-    #[test]
-    fn a_time_without_a_zone_is_echoed_with_the_zone_in_use() {
-        let (zone, now) = (
-            TimeZone::fixed(jiff::tz::offset(9)),
-            "2026-11-25T00:00:00Z".parse().expect("a time"),
-        );
-        let (time, echo) = target("2026-11-25 04:05:06.5", &zone, now).expect("valid");
-        assert_eq!(time.to_string(), "2026-11-24T19:05:06.5Z");
-        assert!(
-            echo.contains("04:05:06.5") && echo.contains("+09:00"),
-            "{echo}"
-        );
-        assert!(
-            target("2026-11-25 04:05:06+00", &zone, now)
-                .is_err_and(|err| err.to_string().contains("future"))
-        );
-    }
-}

@@ -9,8 +9,9 @@ use crate::output::terminal::{Screen, Tone};
 use crate::output::{console, moment};
 use crate::{say, sayn};
 use garden_report::events::{Event, Log};
+use garden_report::rest::stamp::Stamp;
 use jiff::tz::TimeZone;
-use jiff::{Span, Timestamp, ZonedDateTime};
+use jiff::{Timestamp, ZonedDateTime};
 use proto::time::WallTime;
 use serde_json::{Value, json};
 
@@ -80,39 +81,27 @@ fn note_gaps(cluster: &Cluster, log: &Log, since: WallTime) {
 /// Reads the value of `--since`.
 fn since(text: &str, now: &ZonedDateTime) -> CtlResult<WallTime> {
     let text = text.trim();
-    let unclear = |advice: Option<String>| {
-        says(
-            format!("--since {text:?} is neither a duration nor a time"),
-            advice.unwrap_or(FORMS.into()),
-        )
-    };
-    let wall = |time: ZonedDateTime| WallTime(time.timestamp().as_millisecond());
-    // A span may also be written as 07:30:00.
-    if let Some(span) = text.parse::<Span>().ok().filter(|_| !text.contains(':')) {
-        return (now.checked_sub(span.abs())).map_or_else(|_| unclear(None), |at| Ok(wall(at)));
-    }
-    let yesterday = now.yesterday().unwrap_or_else(|_| now.clone());
-    let (word, rest) = text.split_once(' ').unwrap_or((text, ""));
-    let is_time_of_day = text.len() <= "10:00:00".len() && text.contains([':', 'm', 'M']);
-    let (days, time) = match word.to_lowercase().as_str() {
-        "today" => (vec![now], rest),
-        "yesterday" => (vec![&yesterday], rest),
-        // In the morning, 22:00 means the last evening.
-        _ if is_time_of_day => (vec![now, &yesterday], text),
-        _ => (Vec::new(), text),
-    };
-    let mut readings: Vec<_> = (days.iter().map(|day| format!("{} {time}", day.date()))).collect();
-    readings.extend(days.is_empty().then(|| text.to_owned()));
-    for reading in readings {
-        let at = match moment::parse(&reading, now.time_zone()) {
-            Ok(stamp) => stamp.micros().map(|micros| WallTime(micros / 1000)),
-            Err(why) => return unclear(why.advice()),
-        };
-        if let Some(at) = at.filter(|at| *at <= wall(now.clone())) {
-            return Ok(at);
+    let read = |text: &str, now: &ZonedDateTime| {
+        let stamp = moment::parse_at(text, now);
+        match stamp.as_ref().map(Stamp::wall) {
+            Ok(Some(at)) => Ok(at),
+            unclear => says(
+                format!("--since {text:?} is neither a duration nor a time"),
+                (unclear.err().and_then(moment::Unclear::advice)).unwrap_or(FORMS.into()),
+            ),
         }
+    };
+    if proto::typed::duration(text).is_some() {
+        return read(&format!("{text} ago"), now);
     }
-    says(format!("--since {text:?} is in the future"), FORMS)
+    let is_past = |at: &WallTime| at.0 <= now.timestamp().as_millisecond();
+    let at = Some(read(text, now)?).filter(is_past);
+    // In the morning, 22:00 means the last evening. A text that has a date takes no second one.
+    let at = at.or_else(|| read(&format!("yesterday {text}"), now).ok().filter(is_past));
+    at.map_or_else(
+        || says(format!("--since {text:?} is in the future"), FORMS),
+        Ok,
+    )
 }
 
 fn local(at: WallTime) -> String {
@@ -180,6 +169,7 @@ mod tests {
         for (text, meant) in [
             ("90m", "25 05:30"),
             ("1h30m", "25 05:30"),
+            ("12H", "24 19:00"),
             ("2d", "23 07:00"),
             ("2 hours ago", "25 05:00"),
             ("today", "24 23:00"),
@@ -199,7 +189,16 @@ mod tests {
 
     #[test]
     fn since_refuses_what_is_unclear_or_in_the_future() {
-        for text in ["", "12", "soon", "today 09:00", "2031-01-01", "99999999d"] {
+        for text in [
+            "",
+            "12",
+            "soon",
+            "today 09:00",
+            "2031-01-01",
+            "99999999d",
+            "20261120-040506F",
+            "1M",
+        ] {
             assert_eq!(in_the_morning(text), None, "{text}");
         }
     }

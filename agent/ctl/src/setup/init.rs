@@ -41,8 +41,7 @@ struct Cluster<'a> {
 /// Writes the directory. It appears at once or not at all.
 pub fn init(args: &Init) -> CtlResult<()> {
     let cluster = Cluster::new(args)?;
-    let also = args.also.iter().map(|name| names::address(name));
-    let also = also.collect::<CtlResult<Names>>()?;
+    let also: Names = names::addresses(&args.also.join(","))?;
     let dir = args
         .dir
         .clone()
@@ -104,7 +103,7 @@ pub fn init(args: &Init) -> CtlResult<()> {
 
 impl<'a> Cluster<'a> {
     fn new(args: &'a Init) -> CtlResult<Self> {
-        let hosts = names::new_hosts(&args.hosts)?;
+        let hosts = names::new_hosts(&args.hosts.join(","))?;
         if hosts.len() == 2 {
             return says(
                 "two hosts cannot fail over, because etcd needs a majority",

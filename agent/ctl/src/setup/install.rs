@@ -89,11 +89,15 @@ fn check(args: &Install) -> CtlResult<Wanted> {
         certs: args.certs.as_deref().map(read_certs).transpose()?,
         config: args.config.as_deref().map(read_config).transpose()?,
         etcd: match args.etcd.as_slice() {
-            [name, members] => Some(check_etcd(args, name, members)?),
+            [name, members @ ..] => Some(check_etcd(args, name, &members.join(","))?),
             _ => None,
         },
         haproxy: args.haproxy.as_ref().map(files::read).transpose()?,
-        haproxy_for: args.haproxy_for.as_deref().map(names::list).transpose()?,
+        haproxy_for: (args
+            .haproxy_for
+            .as_ref()
+            .map(|it| names::list(&it.join(","))))
+        .transpose()?,
     };
     let has_haproxy = wanted.haproxy.is_some() || wanted.haproxy_for.is_some();
     if wanted.certs.is_some() || wanted.config.is_some() {

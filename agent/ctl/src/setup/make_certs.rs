@@ -13,12 +13,9 @@ pub const ALSO: &str = "also";
 
 /// Makes the authority if it is missing, and a directory with certificates for each member that has none.
 pub fn make_certs(args: &MakeCerts) -> CtlResult<()> {
-    let (dir, hosts) = (&args.dir, names::list(&args.members)?);
+    let (dir, hosts) = (&args.dir, names::list(&args.members.join(","))?);
     let earlier = files::read_if_there(dir.join(ALSO))?.unwrap_or_default();
-    let also = earlier
-        .split_whitespace()
-        .chain(args.also.iter().map(String::as_str));
-    let also = also.map(names::address).collect::<CtlResult<Names>>()?;
+    let also: Names = names::addresses(&format!("{earlier},{}", args.also.join(",")))?;
     let mut wanted = Vec::new();
     for host in &hosts {
         let own = dir.join(&host.name);
@@ -116,7 +113,7 @@ mod tests {
         let make = |members: &str, also: &[&str]| {
             make_certs(&MakeCerts {
                 dir: dir.path().to_owned(),
-                members: members.into(),
+                members: vec![members.into()],
                 also: also.iter().map(ToString::to_string).collect(),
                 days: 1,
                 renew: false,

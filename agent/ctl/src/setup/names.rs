@@ -3,6 +3,8 @@
 use crate::error::{CtlResult, says};
 use proto::dcs::hosts::Host;
 use proto::ids::MemberName;
+use proto::typed;
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 /// PostgreSQL truncates the name of a standby after this many bytes.
@@ -31,9 +33,37 @@ pub fn address(text: &str) -> CtlResult<String> {
         Err(_) if is_name => Ok(text.to_owned()),
         Err(_) => says(
             format!("{text:?} is neither a host name nor an address"),
-            "give it without a port",
+            correction(text),
         ),
     }
+}
+
+/// What is in the way of a text that is no address.
+fn correction(text: &str) -> &'static str {
+    let is_number = |end: &str| end.parse::<u16>().is_ok();
+    let ends_with_number = |mark| {
+        text.rsplit_once(mark)
+            .is_some_and(|(_, end)| is_number(end))
+    };
+    if text.contains("://") {
+        "give only the host, not a URL"
+    } else if ends_with_number('/') {
+        "give the host's own address, without the length of the network's prefix"
+    } else if proto::config::host_and_port(text).is_some() {
+        "give it without a port"
+    } else {
+        "write it like 10.0.0.1, fd00::1 or db.example.org"
+    }
+}
+
+/// The items of a list. Neither names nor addresses have blanks, so those separate items, too.
+fn items(text: &str) -> impl Iterator<Item = &str> {
+    typed::list(text).flat_map(str::split_whitespace)
+}
+
+/// Parses a list of host names and addresses, which may be empty.
+pub fn addresses(text: &str) -> CtlResult<BTreeSet<String>> {
+    items(text).map(address).collect()
 }
 
 /// Parses a list whose addresses may be host names.
@@ -48,7 +78,10 @@ pub fn list(text: &str) -> CtlResult<Vec<Host>> {
             "a name has letters, digits, '_', '-' and '.'; write a list as node1=10.0.0.1,node2=10.0.0.2",
         ),
     };
-    text.trim_end_matches(',').split(',').map(pair).collect()
+    match items(text).next() {
+        Some(_) => items(text).map(pair).collect(),
+        None => pair(text).map(|host| vec![host]),
+    }
 }
 
 /// Parses the hosts that are to get a bundle.
@@ -112,6 +145,38 @@ mod tests {
         let hosts = new_hosts("a=10.0.0.1,b=[FD00:0::2],c=fd00::3").expect("valid");
         let shown: Vec<String> = hosts.iter().map(Host::to_string).collect();
         assert_eq!(shown, ["a=10.0.0.1", "b=[fd00::2]", "c=[fd00::3]"]);
+    }
+
+    #[test]
+    fn a_list_may_have_blanks() {
+        let plain = list("a=10.0.0.1,b=10.0.0.2").expect("valid");
+        for text in [
+            "a=10.0.0.1, b=10.0.0.2,",
+            "a=10.0.0.1,,b=10.0.0.2",
+            " a=10.0.0.1 b=10.0.0.2",
+        ] {
+            assert_eq!(list(text).expect(text), plain);
+        }
+        let also = addresses("a.example, b.example").expect("valid");
+        assert_eq!(Vec::from_iter(also), ["a.example", "b.example"]);
+    }
+
+    #[test]
+    fn the_advice_names_what_is_wrong_with_an_address() {
+        for (text, cause) in [
+            ("10.0.0.1/24", "prefix"),
+            ("fd00::1/64", "prefix"),
+            ("10.0.0.1:5432", "port"),
+            ("[fd00::1]:5432", "port"),
+            ("https://db.example:443", "URL"),
+            ("10.0.0.256", "write it like"),
+        ] {
+            let error = address(text).expect_err(text);
+            assert!(
+                error.advice().is_some_and(|it| it.contains(cause)),
+                "{text}"
+            );
+        }
     }
 
     #[test]

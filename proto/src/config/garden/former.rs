@@ -96,7 +96,7 @@ fn base(section: &Map<String, Value>, patience: Millis, ttl_ms: u64, failsafe: b
 
 /// The times that were in force.
 fn chosen(section: &Map<String, Value>, base: Times) -> Times {
-    let number = |key| section.get(key).and_then(u64::read);
+    let number = |key| u64::read(&super::value_of(section, key)?);
     let lease = number("lease_ms").unwrap_or(base.lease);
     let fence = number("fence_ms").unwrap_or(base.fence);
     let usual = match fence > base.fence && fence.max(lease) <= TIME_MAX_MS {

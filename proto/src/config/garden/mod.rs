@@ -6,6 +6,7 @@ mod former;
 pub use former::FORMER_KEYS;
 
 use super::parse_bool;
+use crate::typed::{self, Unit};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::time::Duration;
@@ -31,6 +32,28 @@ impl Setting {
             _ => (Millis(0), DAY),
         }
     }
+
+    /// The unit of this setting, if it is a number that has one.
+    pub fn unit(&self) -> Option<Unit> {
+        unit_of(self.name)
+    }
+}
+
+fn unit_of(name: &str) -> Option<Unit> {
+    match name.rsplit('_').next()? {
+        "ms" => Some(Unit::Milliseconds),
+        "interval" => Some(Unit::Seconds),
+        "days" => Some(Unit::Days),
+        "mb" => Some(Unit::Megabytes),
+        _ => None,
+    }
+}
+
+/// The value of a setting. A text with a unit becomes a number, if the setting's name has a unit.
+fn value_of(section: &Map<String, Value>, name: &str) -> Option<Value> {
+    let value = section.get(name).filter(|value| !value.is_null())?;
+    let count = unit_of(name).and_then(|unit| unit.count(value.as_str()?));
+    Some(count.map_or_else(|| value.clone(), Value::from))
 }
 
 const PATIENCE_LIMITS: (Millis, Millis) = (Millis(1_000), Millis(300_000));
@@ -45,7 +68,7 @@ pub enum Kind {
     Flag,
     /// A whole number, not below zero.
     Number,
-    /// Seconds, or a number with the unit `ms`, `s` or `min`.
+    /// Seconds, or a [duration](typed::duration).
     Time,
 }
 
@@ -105,11 +128,7 @@ impl Readable for Millis {
             Value::String(text) => text.trim().to_owned(),
             value => value.as_number()?.to_string(),
         };
-        let units = [("ms", 0.001), ("min", 60.0), ("s", 1.0), ("", 1.0)];
-        let split = |(unit, seconds)| Some((text.strip_suffix(unit)?, seconds));
-        let (number, unit) = units.into_iter().find_map(split)?;
-        let time = Duration::try_from_secs_f64(number.trim().parse::<f64>().ok()? * unit).ok()?;
-        let millis = u64::try_from((time.as_micros() + 500) / 1000).ok()?;
+        let millis = u64::try_from(typed::duration_or_seconds(&text)?.as_millis()).ok()?;
         (millis <= DAY.0).then_some(Self(millis))
     }
 }
@@ -121,11 +140,11 @@ fn read<T: Readable>(
     otherwise: T,
     notes: &mut Vec<String>,
 ) -> T {
-    let Some(value) = section.get(name).filter(|value| !value.is_null()) else {
+    let Some(value) = value_of(section, name) else {
         return otherwise;
     };
-    T::read(value).unwrap_or_else(|| {
-        let expected = T::EXPECTED;
+    T::read(&value).unwrap_or_else(|| {
+        let expected = unit_of(name).map_or(T::EXPECTED, Unit::expected);
         notes.push(format!(
             "garden.{name}: expected {expected}; using {otherwise}"
         ));

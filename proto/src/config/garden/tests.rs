@@ -28,7 +28,7 @@ fn an_invalid_value_is_reported_and_changes_no_other_setting() {
         read.notes,
         [
             "garden.record_lease: expected true or false; using true",
-            "garden.fence_ms: expected a whole number; using 500",
+            "garden.fence_ms: expected whole milliseconds, such as 500 or 2s; using 500",
         ]
     );
 }
@@ -106,6 +106,17 @@ fn a_patience_that_cannot_be_used_is_reported_once() {
         assert_eq!(read.native, parse(json!({})).native);
         assert_eq!(read.notes.len(), 1, "{:?}", read.notes);
     }
+}
+
+#[test]
+fn a_setting_whose_name_has_a_unit_takes_other_units() {
+    let typed = parse(json!({"garden": {
+        "fence_ms": "1s", "lost_wal_max_mb": "2gb", "lost_wal_keep_days": "2 weeks", "auto_reinit_after": "1H",
+    }}));
+    let plain = parse(json!({"garden": {
+        "fence_ms": 1000, "lost_wal_max_mb": 2048, "lost_wal_keep_days": 14, "auto_reinit_after": 3600,
+    }}));
+    assert_eq!((typed.native, typed.notes), (plain.native, Vec::new()));
 }
 
 #[test]

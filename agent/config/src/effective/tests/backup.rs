@@ -171,6 +171,18 @@ fn the_former_retention_combines_the_options_with_keep() {
 }
 
 #[test]
+fn values_are_read_as_people_type_them() {
+    let found = with_options(
+        "keep: 30 days, wal_limit: 16gb, incremental: mon-sat 03:00, full: sun 02:00 UTC,",
+        "",
+    );
+    assert_eq!(
+        (found.keep, found.wal_limit),
+        (Some(Keep::Days(30)), Some(16 << 30))
+    );
+}
+
+#[test]
 fn archive_timeout_is_read_with_its_unit() {
     for (text, seconds) in [
         ("5m", "300"),

@@ -4,6 +4,7 @@
 
 use super::{Stamp, Zone, parse_time, parse_zone};
 use jiff::civil::{Date, DateTime, Time, Weekday};
+use proto::typed::{WEEKDAYS, position};
 
 const MONTHS: [&str; 12] = [
     "january",
@@ -19,19 +20,6 @@ const MONTHS: [&str; 12] = [
     "november",
     "december",
 ];
-
-const WEEKDAYS: [&str; 7] = [
-    "monday",
-    "tuesday",
-    "wednesday",
-    "thursday",
-    "friday",
-    "saturday",
-    "sunday",
-];
-
-/// Minimum length of an abbreviated month or weekday.
-const LETTERS_MIN: usize = 3;
 
 /// Parses a timestamp. Missing parts of the date come from `today`; a missing time is midnight.
 pub(super) fn parse(text: &str, today: Date) -> Option<Stamp> {
@@ -175,13 +163,6 @@ fn put<T>(place: &mut Option<T>, value: T) -> Option<()> {
 fn number<T: std::str::FromStr>(digits: &str) -> Option<T> {
     let plain = !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit());
     plain.then(|| digits.parse().ok()).flatten()
-}
-
-/// The index of the name that the word spells or abbreviates.
-fn position(names: &[&str], word: &str) -> Option<usize> {
-    let word = word.trim_end_matches('.');
-    let fits = |name: &&str| word.len() >= LETTERS_MIN && name.starts_with(word);
-    names.iter().position(fits)
 }
 
 fn is_date(word: &str) -> bool {

@@ -43,15 +43,11 @@ impl Stamp {
 
     fn parse_iso(text: &str) -> Option<Self> {
         let (date, rest) = split_date(text)?;
-        let rest = match rest.strip_prefix('-') {
-            // pgBackRest's label of a backup, such as `20261125-140506F`. After another date, this could be an offset.
-            Some(time) => {
-                let time = time.strip_suffix('F').unwrap_or(time);
-                let is_label = text.find('-') == Some(8) && time.len() == 6;
-                is_label.then_some(time)?
-            }
-            None => rest.strip_prefix(['T', 't']).unwrap_or(rest).trim_start(),
-        };
+        // As in the label of a backup, `20261125-140506`. The digits would pass for an offset.
+        if rest.starts_with('-') {
+            return None;
+        }
+        let rest = rest.strip_prefix(['T', 't']).unwrap_or(rest).trim_start();
         let end = rest
             .find(|c: char| !matches!(c, '0'..='9' | ':' | '.' | ','))
             .unwrap_or(rest.len());
@@ -228,6 +224,8 @@ mod tests {
             "2030-13-01T00:00:00Z",
             "2030-01-01T25:00:00Z",
             "2030-01-01T0:0Z",
+            "20300101-140506",
+            "20300101-140506F",
             "12",
         ] {
             assert_eq!(Stamp::parse(text), None, "{text:?}");
