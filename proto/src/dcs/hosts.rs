@@ -1,8 +1,8 @@
-//! `/hosts`: what `gardenctl replace` and `gardenctl add` tell the hosts, which they cannot log in to.
+//! `/hosts`: what `gardenctl replace`, `add` and `rotate` tell the hosts, which they cannot log in to.
 
 use super::{Key, Snapshot};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// A machine with one member.
@@ -42,6 +42,37 @@ pub struct Hosts {
     pub certificates: BTreeMap<String, String>,
     /// The members of etcd run on these hosts, so `etcd3.hosts` follows them.
     pub own_etcd: bool,
+    /// The last replacement of secrets, which may be unfinished.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rotation: Option<Rotation>,
+}
+
+/// How far each host has come in `gardenctl rotate`. The sets have the names of members.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Rotation {
+    /// Distinguishes it from other rotations.
+    pub id: String,
+    /// When it was begun, in milliseconds since 1970.
+    pub begun: i64,
+    /// The hosts that accept both the former and the new secrets.
+    pub prepared: BTreeSet<String>,
+    /// The hosts are to use the new secrets. There is no way back from here.
+    pub is_switching: bool,
+    /// The hosts are to keep the former secrets.
+    pub is_cancelled: bool,
+    /// The hosts that have the new passphrase of the backups.
+    pub has_passphrase: BTreeSet<String>,
+    /// The dynamic configuration has got the new repository.
+    pub has_moved_backups: bool,
+    /// The hosts that use all new secrets.
+    pub switched: BTreeSet<String>,
+    /// The hosts that accept only the secrets in use.
+    pub finished: BTreeSet<String>,
+    /// Every host has finished.
+    pub is_complete: bool,
+    /// The only host that may restart its member of etcd.
+    pub restarting: Option<String>,
 }
 
 impl Hosts {

@@ -1,13 +1,14 @@
 //! `follow-members`: the loop that keeps this host's HAProxy and PgBouncer current.
 
 use super::config::{self, List};
+use super::logins::Logins;
 use super::members::Members;
-use super::pgbouncer::{pgbouncer_users, requiring_passwords};
+use super::pgbouncer::requiring_passwords;
 use super::processes::{self, OldWorkers};
 use super::running::{Running, Wanted, send};
 use super::server::Server;
-use crate::access::session::Session;
-use crate::args::{FollowMembers, Global};
+use super::trust;
+use crate::args::FollowMembers;
 use crate::error::CtlResult;
 use crate::say;
 use futures_util::future::join_all;
@@ -15,7 +16,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 /// The pause between two rounds.
 const EVERY: Duration = Duration::from_secs(2);
@@ -29,15 +30,16 @@ pub async fn follow_members(args: FollowMembers) -> CtlResult<()> {
         args,
         old_workers: OldWorkers::default(),
         reloaded_for: None,
-        passwords_of: None,
+        reloaded_for_authorities: None,
     };
+    let mut logins = Logins::default();
     let mut known: Vec<String> = Vec::new();
     loop {
         let mut problems = Vec::new();
         let steps = [
             follower.haproxy(&mut problems).await,
             follower.auth_query(),
-            follower.pgbouncer(),
+            logins.follow(&follower.args).await,
         ];
         problems.extend(steps.into_iter().filter_map(Result::err));
         for problem in problems.iter().filter(|problem| !known.contains(problem)) {
@@ -56,8 +58,8 @@ struct Follower {
     old_workers: OldWorkers,
     /// The file of the last reload. A reload that has not helped is not repeated, because each leaves a process behind.
     reloaded_for: Option<String>,
-    /// When the `patroni.yml` was written whose passwords PgBouncer has.
-    passwords_of: Option<SystemTime>,
+    /// The same for the content of `ca.crt`.
+    reloaded_for_authorities: Option<String>,
 }
 
 impl Follower {
@@ -67,7 +69,7 @@ impl Follower {
         let about_file = |why: String| format!("{} is left alone: {why}", file.display());
         let found = fs::read_to_string(&file).map_err(|err| about_file(err.to_string()))?;
         let adopted = config::adopted(&found, &run_dir);
-        let mut text = adopted.clone().unwrap_or_else(|| found.clone());
+        let mut text = trust::without_state(adopted.as_ref().unwrap_or(&found));
         let before = List::read(&text).map_err(about_file)?;
         let running = Running::read(&run_dir.join("admin")).await;
         let primary = running.as_ref().ok().and_then(Running::primary);
@@ -77,7 +79,7 @@ impl Follower {
         let answer = Members::of(&text)?.ask(&before, primary).await;
         let (list, lacking) = answer.unwrap_or_else(|why| (before.clone(), vec![why]));
         problems.extend(lacking);
-        if list != before || adopted.is_some() {
+        if list != before || text != found {
             text = list.write(&text);
             replace_checked(&file, &found, &text)
                 .await
@@ -86,7 +88,33 @@ impl Follower {
             let servers: Vec<String> = list.servers.iter().map(show).collect();
             say!("{} has the servers {}", file.display(), servers.join(", "));
         }
-        self.apply(&before, &list, text).await
+        self.apply(&before, &list, text.clone()).await?;
+        self.authorities(&list, &text).await
+    }
+
+    /// Reloads HAProxy after `ca.crt` has changed. The new process takes over what the checks have found.
+    async fn authorities(&mut self, list: &List, text: &str) -> Result<(), String> {
+        let (file, run_dir) = (&self.args.file, &self.args.run_dir);
+        let Some(authorities) = trust::unloaded(file, run_dir).await? else {
+            return Ok(());
+        };
+        let is_new = self.reloaded_for_authorities.as_ref() != Some(&authorities);
+        let Some(master) = processes::master(run_dir).filter(|_| is_new) else {
+            return Err("HAProxy has not loaded the changed ca.crt".into());
+        };
+        let state = file.with_file_name("haproxy.state");
+        let reloading = trust::with_state(text, &state);
+        replace_checked(file, text, &reloading).await?;
+        let addresses = join_all(list.servers.iter().map(|server| wanted(server, list))).await;
+        let checked = trust::state(&run_dir.join("admin"), &addresses).await?;
+        let written = stage(file, &checked).and_then(|staged| commit(&staged, &state));
+        written.map_err(|err| format!("{} cannot be written: {err}", state.display()))?;
+        processes::reload(master)?;
+        self.reloaded_for_authorities = Some(authorities);
+        let loaded = trust::until_loaded(file, run_dir).await;
+        replace_checked(file, &reloading, text).await?;
+        let _ = fs::remove_file(state);
+        loaded.inspect(|()| say!("Reloaded HAProxy, because ca.crt has changed"))
     }
 
     /// Makes the running HAProxy use the servers of `list`, and checks the result.
@@ -149,26 +177,6 @@ impl Follower {
         say!("{} now refuses roles without a password", file.display());
         Ok(())
     }
-
-    /// Copies changed passwords from `patroni.yml` to PgBouncer's file.
-    fn pgbouncer(&mut self) -> Result<(), String> {
-        let users = self.args.file.with_file_name("pgbouncer.users");
-        let source = self.args.file.with_file_name("patroni.yml");
-        let written = fs::metadata(&source).and_then(|file| file.modified()).ok();
-        if !users.exists() || written == self.passwords_of {
-            return Ok(());
-        }
-        let failed = |why: String| format!("{} is left alone: {why}", users.display());
-        let text = passwords(source).map_err(failed)?;
-        if fs::read_to_string(&users).ok().as_ref() != Some(&text) {
-            let staged = stage(&users, &text).and_then(|staged| commit(&staged, &users));
-            staged.map_err(|err| failed(err.to_string()))?;
-            processes::reload_pgbouncer(&self.args.run_dir)?;
-            say!("{} has the passwords of patroni.yml", users.display());
-        }
-        self.passwords_of = written;
-        Ok(())
-    }
 }
 
 async fn wanted<'s>(server: &'s Server, before: &List) -> Wanted<'s> {
@@ -181,30 +189,6 @@ async fn wanted<'s>(server: &'s Server, before: &List) -> Wanted<'s> {
             Some(former) => former.resolve().await,
             None => Vec::new(),
         },
-    }
-}
-
-/// PgBouncer's `auth_file` for an agent's configuration.
-fn passwords(config_file: PathBuf) -> Result<String, String> {
-    let global = Global {
-        config_file: Some(config_file),
-        dcs_url: None,
-        insecure: false,
-    };
-    let session = Session::open(&global).map_err(|err| err.to_string())?;
-    let console = session.local().pooler_authentication();
-    let console = console.map_err(|err| err.to_string())?;
-    let logins = [&session.config().superuser, &console].map(|login| {
-        Some((
-            login.username.as_deref()?,
-            login.password.as_ref()?.reveal(),
-        ))
-    });
-    match logins {
-        [Some(superuser), Some(console)] => pgbouncer_users(&[superuser, console]),
-        _ => Err(
-            "patroni.yml lacks the login of the superuser or garden.pooler_authentication".into(),
-        ),
     }
 }
 
@@ -231,7 +215,7 @@ async fn replace_checked(file: &Path, found: &str, text: &str) -> Result<(), Str
 }
 
 /// Writes `text` beside `file`, with its owner and mode.
-fn stage(file: &Path, text: &str) -> io::Result<PathBuf> {
+pub(super) fn stage(file: &Path, text: &str) -> io::Result<PathBuf> {
     let (staged, model) = (file.with_extension("following"), fs::metadata(file)?);
     let _ = fs::remove_file(&staged);
     let mut options = OpenOptions::new();
@@ -247,7 +231,7 @@ fn stage(file: &Path, text: &str) -> io::Result<PathBuf> {
     Ok(staged)
 }
 
-fn commit(staged: &Path, file: &Path) -> io::Result<()> {
+pub(super) fn commit(staged: &Path, file: &Path) -> io::Result<()> {
     fs::rename(staged, file)?;
     file.parent()
         .map_or(Ok(()), |dir| File::open(dir)?.sync_all())

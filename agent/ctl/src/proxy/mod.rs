@@ -10,6 +10,7 @@
 
 mod config;
 mod follow;
+mod logins;
 mod members;
 mod pgbouncer;
 mod processes;
@@ -17,13 +18,16 @@ mod running;
 mod server;
 #[cfg(test)]
 mod tests;
+mod trust;
 
 pub use config::haproxy_cfg;
 pub(crate) use config::listed_host;
 pub(crate) use follow::follow_members;
+pub(crate) use logins::{DEPUTY_FILE, DEPUTY_PREFIX, lookup_user};
 pub(crate) use pgbouncer::without_pooler;
 pub use pgbouncer::{POOLER_USER, add_pooler, pgbouncer_ini, pgbouncer_users, pooler};
 pub use server::Server;
+pub(crate) use trust::until_loaded as until_authorities_loaded;
 
 /// HAProxy's configuration.
 pub const HAPROXY_CFG: &str = "/etc/garden-agent/haproxy.cfg";

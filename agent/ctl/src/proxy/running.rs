@@ -19,7 +19,7 @@ const LIMIT: Duration = Duration::from_secs(2);
 const BACKENDS: [&str; 3] = ["current_primary", "writes", "reads"];
 
 /// The bits of `srv_admin_state` that mean maintenance.
-const MAINTENANCE: u32 = 0x23;
+pub(super) const MAINTENANCE: u32 = 0x23;
 
 /// One server of one backend.
 #[derive(Clone, Debug, PartialEq, Eq)]
