@@ -162,6 +162,11 @@ impl LocalConfig {
         effective::control(self.doc(), &self.origins)
     }
 
+    /// `garden.backup`, also from a file that is not a member's. Fails if `scope` is invalid.
+    pub fn backup(&self) -> Result<crate::Backup, ConfigError> {
+        effective::backup(self.doc(), &self.variables, &self.origins)
+    }
+
     /// The login for PgBouncer's console, also from a file that is not a member's. Fails if a value is invalid.
     pub fn pooler_authentication(&self) -> Result<Credentials, ConfigError> {
         effective::pooler_authentication(self.doc(), &self.variables, &self.origins)

@@ -193,6 +193,7 @@ async fn run(cli: Cli) -> CtlResult<()> {
     }
     match &cli.command {
         Command::Init(args) => setup::init(args),
+        Command::CheckKept(args) => setup::check_kept(args),
         Command::Join(args) => setup::join(args).await,
         Command::Replace(args) => setup::replace(args).await,
         Command::Add(args) => setup::add(args).await,
@@ -245,6 +246,6 @@ async fn run_on_cluster(cli: Cli) -> CtlResult<()> {
         // `run` handles these commands, because they need no configuration.
         Command::Completion(_) | Command::Man(_) | Command::FollowMembers(_) => Ok(()),
         Command::Init(_) | Command::Join(_) | Command::Replace(_) | Command::Add(_) => Ok(()),
-        Command::Install(_) | Command::MakeCerts(_) => Ok(()),
+        Command::CheckKept(_) | Command::Install(_) | Command::MakeCerts(_) => Ok(()),
     }
 }

@@ -8,6 +8,7 @@
 //! garden-agent guardian …                                    the postmaster's parent (internal)
 //! garden-agent fetch-wal …                                   the wrapper around restore_command (internal)
 //! garden-agent archive-push …                                the archive_command of garden.backup (internal)
+//! garden-agent survey                                        what a repository contains, for gardenctl (internal)
 //! garden-agent clone ORIGINAL FILE …                         create a staging cluster from a backup
 //! garden-agent recover [CONFIG] --into DIR …                 recover a backup, without a cluster
 //! garden-agent replay FILE                                   repeat the decisions of a journal
@@ -69,6 +70,8 @@ pub enum Invocation {
     ArchivePush(crate::backup::repository::gate::Args),
     /// Run the checks of `doctor` for the agent.
     Checkup(crate::checkup::child::Args),
+    /// Print what a repository contains.
+    Survey,
     /// Create a staging cluster.
     Staging(Box<super::clone::Args>),
     /// Recover a backup into a directory.
@@ -146,6 +149,9 @@ enum Command {
     /// One run of doctor (started by the agent)
     #[command(hide = true)]
     Checkup(crate::checkup::child::Args),
+    /// What a repository contains (started by gardenctl)
+    #[command(hide = true)]
+    Survey,
     /// Create a staging cluster from the backups of another cluster, and run its agent
     Clone(Box<super::clone::Args>),
     /// Recover a backup into a directory, without a cluster or etcd
@@ -176,6 +182,7 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Invocation
         Some(Command::FetchWal(args)) => return Ok(Invocation::FetchWal(args)),
         Some(Command::ArchivePush(args)) => return Ok(Invocation::ArchivePush(args)),
         Some(Command::Checkup(args)) => return Ok(Invocation::Checkup(args)),
+        Some(Command::Survey) => return Ok(Invocation::Survey),
         Some(Command::Clone(args)) => return Ok(Invocation::Staging(args)),
         Some(Command::Recover(args)) => return Ok(Invocation::Recover(args)),
         Some(Command::Replay { file }) => return Ok(Invocation::Replay(file)),

@@ -8,6 +8,7 @@ pub mod describe;
 pub mod exit;
 pub mod recover;
 pub mod run;
+pub mod survey;
 
 use std::ffi::OsStr;
 use std::path::Path;

@@ -7,6 +7,7 @@ use crate::backup::recovery::{
 use crate::backup::repository::Repository;
 use crate::postgres::{PgContext, pgdata};
 use anyhow::{Context, Result, bail, ensure};
+use garden_config::layout::beside;
 use garden_config::{AgentConfig, Loader, Location, env};
 use garden_ctl::moment;
 use garden_report::text::printable;
@@ -14,7 +15,6 @@ use jiff::ZonedDateTime;
 use proto::procedure::Label;
 use proto::wal::Timeline;
 use std::io::Write;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -98,10 +98,7 @@ pub fn main(args: &Args) -> Result<()> {
         args.dry_run || !nix::unistd::geteuid().is_root(),
         "root must not run PostgreSQL: run this command as its user, as with `runuser -u postgres --`"
     );
-    // The path of a socket must be short.
-    let work = std::env::temp_dir().join(format!("garden-recover-{:08x}", fastrand::u32(..)));
-    let created = std::fs::DirBuilder::new().mode(0o700).create(&work);
-    created.with_context(|| format!("could not create {}: set TMPDIR", work.display()))?;
+    let work = recovery::temporary()?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
@@ -268,8 +265,23 @@ async fn finish(args: &Args, copy: &Recovered) -> Result<()> {
         }
         false => server.stop().await?,
     }
-    match args.bootstrap {
-        true => recovery::record_replacement(&dir, copy.identity.1, copy.present),
-        false => Ok(()),
+    if args.bootstrap {
+        keep_settings(&dir)?;
+        recovery::record_replacement(&dir, copy.identity.1, copy.present)?;
     }
+    Ok(())
+}
+
+/// Keeps the dynamic configuration that the backup has, because the new cluster overwrites it.
+fn keep_settings(dir: &Path) -> Result<()> {
+    let Some(settings) = pgdata::read_dynamic(dir) else {
+        return Ok(());
+    };
+    let path = beside(dir, "restored-settings.json");
+    recovery::create_private(path.parent().unwrap_or(dir))?;
+    Ok(pgdata::write_durably(
+        &path,
+        &serde_json::to_vec_pretty(&settings)?,
+        0o600,
+    )?)
 }

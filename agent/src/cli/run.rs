@@ -47,6 +47,10 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
             Ok(()) => Exit::Success.into(),
             Err(err) => failure(&*err),
         },
+        Invocation::Survey => match super::survey::main() {
+            Ok(()) => Exit::Success.into(),
+            Err(err) => failure(&*err),
+        },
         Invocation::Staging(args) => match super::clone::main(&args) {
             Ok(()) => Exit::Success.into(),
             Err(err) => failure(&*err),

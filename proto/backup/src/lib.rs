@@ -4,6 +4,7 @@
 pub mod catalog;
 pub mod choice;
 pub mod clock;
+pub mod contents;
 pub mod copy;
 pub mod coverage;
 pub mod due;

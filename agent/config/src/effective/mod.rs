@@ -136,6 +136,24 @@ pub(super) fn pooler_authentication(
     Ok(garden::build(&section, variables)?.pooler_authentication)
 }
 
+/// Builds `garden.backup` alone.
+pub(super) fn backup(
+    local: &Map<String, Value>,
+    variables: &GardenVariables,
+    origins: &Origins,
+) -> Result<crate::Backup, ConfigError> {
+    let notes = Notes::default();
+    let top = Section {
+        map: local.clone(),
+        path: String::new(),
+        origins,
+        notes: &notes,
+        local: None,
+    };
+    let scope = top.text("scope")?.unwrap_or_default();
+    Ok(backup::build(&top, &Map::new(), variables, &scope))
+}
+
 fn name(top: &Section<'_>) -> Result<String, ConfigError> {
     let legacy = || top.map.get("postgresql")?.get("name").map(python_text);
     let name = top.text("name")?.or_else(legacy).filter(|n| !n.is_empty());

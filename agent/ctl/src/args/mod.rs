@@ -156,11 +156,14 @@ pub enum Command {
     /// Show the versions of this program and of the members
     #[command(after_help = "Example:\n  gardenctl version demo")]
     Version(Version),
-    /// Prepare a new cluster: its secrets, and a bundle for each host
+    /// Prepare a new cluster, or the restore of a lost one: its secrets, and a bundle for each host
     #[command(
-        after_help = "Example:\n  gardenctl init node1=10.0.0.1,node2=10.0.0.2,node3=10.0.0.3 --backup /mnt/backups"
+        after_help = "Examples:\n  gardenctl init node1=10.0.0.1,node2=10.0.0.2,node3=10.0.0.3 --backup /mnt/backups\n  gardenctl init node4=10.0.0.4,node5=10.0.0.5,node6=10.0.0.6 --restore-from garden --rehearsal"
     )]
-    Init(Init),
+    Init(Box<Init>),
+    /// Prove that the directory of init opens the backups. It needs no host of the cluster
+    #[command(after_help = "Example:\n  gardenctl check-kept garden")]
+    CheckKept(CheckKept),
     /// Set up this host from its bundle, and start its services
     #[command(after_help = "Examples:\n  gardenctl join node1.bundle\n  gardenctl join --etcd")]
     Join(Join),

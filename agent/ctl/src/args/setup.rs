@@ -1,26 +1,27 @@
 //! The arguments of the commands that set up hosts.
 
-use clap::Args;
+use clap::{ArgGroup, Args};
 use std::path::PathBuf;
 
 #[derive(Clone, Debug, Args)]
+#[command(group(ArgGroup::new("place").args(["backup", "restore_from"]).required(true).multiple(true)))]
+#[command(group(ArgGroup::new("source").args(["restore_from", "passphrase_file"])))]
 pub struct Init {
     /// The hosts, as NAME=ADDRESS,... The first three also run etcd
     #[arg(required = true)]
     pub hosts: Vec<String>,
-    /// Where backups are kept: a directory that all hosts share, s3://bucket/path, or none
-    #[arg(long, value_name = "REPOSITORY")]
-    pub backup: String,
-    /// Name of the cluster
-    #[arg(long, default_value = "garden")]
-    pub name: String,
+    #[command(flatten)]
+    pub repository: Repository,
+    /// Name of the cluster. Default: garden
+    #[arg(long, conflicts_with = "restore_from")]
+    pub name: Option<String>,
     /// The new directory for the secrets and the bundles. Default: the name of the cluster
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
     /// Another name or address under which applications reach the cluster. May be a list, or repeated
     #[arg(long, value_name = "NAME")]
     pub also: Vec<String>,
-    /// Major version of PostgreSQL. Default: the newest that a host has
+    /// Major version of PostgreSQL. Default: the newest that a host has, or that of the backups
     #[arg(long, value_name = "VERSION", value_parser = clap::value_parser!(u32).range(14..100))]
     pub postgres: Option<u32>,
     /// The URL that is told of problems, such as a webhook of Slack or Discord, or a topic of ntfy
@@ -47,6 +48,63 @@ pub struct Init {
         hide_env_values = true
     )]
     pub notify_heartbeat: Option<String>,
+    #[command(flatten)]
+    pub restore: Rebuild,
+}
+
+/// The options with which `init` brings a cluster back.
+#[derive(Clone, Debug, Args)]
+pub struct Rebuild {
+    /// Restore the cluster of this directory, which an earlier init has written, with its secrets
+    #[arg(long, value_name = "DIR")]
+    pub restore_from: Option<PathBuf>,
+    /// Restore with only the passphrase of the backups and --backup, under a new authority
+    #[arg(long, value_name = "FILE")]
+    pub passphrase_file: Option<PathBuf>,
+    /// Confirm that no host of the old cluster can start again. The new cluster takes its backups over
+    #[arg(long, requires = "source")]
+    pub old_cluster_is_gone: bool,
+    /// Restore beside the old cluster. The copy only reads the backups, and runs no job, subscription or message
+    #[arg(long, requires = "source", conflicts_with_all = ["old_cluster_is_gone"])]
+    pub rehearsal: bool,
+    /// Keep the commits up to this time. Default: all that were archived
+    #[arg(long, value_name = "TIME", requires = "source")]
+    pub to: Option<String>,
+    /// If the archive ends before the target or has a gap, keep the data up to there
+    #[arg(long, requires = "source")]
+    pub accept_short: bool,
+    /// If no sound backup reaches the target, use a damaged one, and keep its damaged pages
+    #[arg(long, requires = "source")]
+    pub accept_damage: bool,
+}
+
+impl Rebuild {
+    /// Whether `init` is to restore a cluster.
+    pub fn is_asked(&self) -> bool {
+        self.restore_from.is_some() || self.passphrase_file.is_some()
+    }
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct CheckKept {
+    /// The directory that init has written
+    pub dir: PathBuf,
+    #[command(flatten)]
+    pub repository: Repository,
+    /// If the check succeeds, record the options in the directory
+    #[arg(long)]
+    pub save: bool,
+}
+
+/// Where the backups are. With a kept directory, an option replaces the recorded value.
+#[derive(Clone, Debug, Args)]
+pub struct Repository {
+    /// Where backups are kept: a directory that all hosts share, s3://bucket/path, or none
+    #[arg(long, value_name = "REPOSITORY")]
+    pub backup: Option<String>,
+    /// The name of the cluster in the repository. Default: its own
+    #[arg(long, value_name = "NAME")]
+    pub stanza: Option<String>,
     /// The S3 server, as host or host:port. Default: Amazon's
     #[arg(long, value_name = "HOST")]
     pub s3_endpoint: Option<String>,

@@ -13,10 +13,16 @@ use std::path::Path;
 /// The version of the format. It changes only if an older `join` would misread the file.
 pub const FORMAT: u32 = 1;
 
+/// The same for a bundle that restores the cluster.
+pub const RESTORE_FORMAT: u32 = 2;
+
+/// The beginning of such a bundle's origin.
+const RESTORE: &str = "restore ";
+
 /// The content of a bundle. It holds secrets, so it cannot be printed.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Bundle {
-    /// [`FORMAT`].
+    /// [`FORMAT`] or [`RESTORE_FORMAT`].
     pub garden_bundle: u32,
     /// The host that it is for.
     pub host: Host,
@@ -60,7 +66,7 @@ impl Bundle {
     pub fn read(path: &Path) -> CtlResult<Self> {
         let document: Value = serde_json::from_str(&files::read(path)?).unwrap_or_default();
         let format = document.get("garden_bundle").and_then(Value::as_u64);
-        if format.is_some_and(|format| format > u64::from(FORMAT)) {
+        if format.is_some_and(|format| format > u64::from(RESTORE_FORMAT)) {
             return says(
                 format!("{} is from a newer version of gardenctl", path.display()),
                 "install the package that the other hosts have",
@@ -98,6 +104,21 @@ impl Bundle {
         )
     }
 
+    /// The origin of the bundles of one restore. It differs from that of every earlier host, because etcd's token does.
+    pub fn origin_of_restore(token: &str) -> String {
+        format!("{RESTORE}{token:.8}")
+    }
+
+    /// Whether its hosts restore the cluster from the backups.
+    pub fn restores(&self) -> bool {
+        self.origin.starts_with(RESTORE)
+    }
+
+    /// Whether it is for one of the cluster's first hosts, which join in any order.
+    pub fn is_first(&self) -> bool {
+        self.origin == "init" || self.restores()
+    }
+
     /// The name of the cluster.
     pub fn scope(&self) -> &str {
         self.text("/scope").unwrap_or_default()
@@ -113,6 +134,16 @@ impl Bundle {
 pub fn set(config: &mut Value, section: &str, key: &str, value: impl Into<Value>) {
     if let Some(Value::Object(section)) = config.pointer_mut(section) {
         section.insert(key.to_owned(), value.into());
+    }
+}
+
+/// Makes each path below the directory `from` in a configuration lead below `to`.
+pub fn move_paths(config: &mut Value, from: &str, to: &str) {
+    match config {
+        Value::String(text) => *text = text.replace(&format!("{from}/"), &format!("{to}/")),
+        Value::Array(items) => items.iter_mut().for_each(|it| move_paths(it, from, to)),
+        Value::Object(keys) => keys.values_mut().for_each(|it| move_paths(it, from, to)),
+        _ => {}
     }
 }
 

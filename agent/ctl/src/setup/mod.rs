@@ -1,7 +1,7 @@
 //! Sets up hosts with systemd, and changes which hosts a cluster has.
 //!
 //! ```text
-//! init ──────────────────────────► NAME.bundle ──► join, on that host
+//! init, also for a restore ────── ► NAME.bundle ──► join, on that host
 //! replace, add (on a running host) ──┘ │
 //!                                      └─► /hosts in etcd ──► follow, on the other hosts
 //! ```
@@ -13,17 +13,22 @@
 
 mod authority;
 mod bundle;
+mod check_kept;
 mod files;
 mod follow;
+mod hba;
 mod host;
 mod init;
 mod install;
 mod join;
+mod kept;
 mod make_certs;
 mod names;
 mod peers;
 mod replace;
+mod survey;
 
+pub use check_kept::check_kept;
 pub use follow::follow_cluster;
 pub use init::init;
 pub use install::install;

@@ -36,7 +36,7 @@ pub use fallback::Attempts;
 pub use garden_backup::choice::{History, Preference};
 pub use history::{own_history, record_replacement};
 pub use pages::Pages;
-pub use place::{Leash, NoRoom, Place, create_private, discard, fits, remove};
+pub use place::{Leash, NoRoom, Place, create_private, discard, fits, remove, temporary};
 pub use private::{PORT, Private, tail};
 pub use programs::Programs;
 pub use replay::{guarded, reopen};

@@ -193,3 +193,11 @@ pub fn create_private(dir: &Path) -> Result<()> {
     }
     Ok(())
 }
+
+/// Creates a private directory with a short path, as that of a socket must be.
+pub fn temporary() -> Result<PathBuf> {
+    let dir = std::env::temp_dir().join(format!("garden-recover-{:08x}", fastrand::u32(..)));
+    let created = fs::DirBuilder::new().mode(0o700).create(&dir);
+    created.with_context(|| format!("could not create {}: set TMPDIR", dir.display()))?;
+    Ok(dir)
+}

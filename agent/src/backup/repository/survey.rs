@@ -5,6 +5,7 @@ use super::read::{self, File};
 use super::{Repository, blocking, failure, notes};
 use crate::clock;
 use anyhow::{Result, anyhow, ensure};
+use garden_backup::contents::{Contents, StoredSettings};
 use garden_backup::logbook::{Entry, Logbook};
 use garden_backup::mark::Mark;
 use garden_backup::shelf::Shelf;
@@ -19,6 +20,9 @@ const LOGBOOK: &str = "garden-backups.json";
 
 /// The file with the [`Mark`] of the last archived segment.
 const MARK: &str = "garden-archived.json";
+
+/// The file with the [`StoredSettings`].
+const SETTINGS: &str = "garden-settings.json";
 
 /// One listing reads at most this many new manifests, so that it ends in time in a large adopted repository.
 const MANIFESTS: usize = 50;
@@ -109,6 +113,48 @@ impl Repository {
         let call = self.request(&[]).await.ok()?;
         let found = read::own_file(&call, &self.stanza, (MARK, ""), cancel).await;
         Some(found.ok()??.0)
+    }
+
+    /// Replaces the settings. The cluster must be the writer.
+    ///
+    /// # Errors
+    /// When the repository cannot be written.
+    pub async fn store_settings(
+        &self,
+        settings: &StoredSettings,
+        data_dir: &Path,
+        cancel: &CancellationToken,
+    ) -> Result<()> {
+        self.store_file(SETTINGS, serde_json::to_string(settings)?, data_dir, cancel)
+            .await
+    }
+
+    /// What new hosts need to know.
+    ///
+    /// # Errors
+    /// When the repository, its record or its settings cannot be read.
+    pub async fn contents(&self, cancel: &CancellationToken) -> Result<Contents> {
+        let catalog = self.survey(cancel).await?.catalog;
+        if catalog.databases.is_empty() {
+            return Ok(Contents::default());
+        }
+        let (call, remedy) = (
+            self.request(&[]).await?,
+            "remove it to restore without the settings",
+        );
+        let (settings, owner, mark) = tokio::join!(
+            read::own_file(&call, &self.stanza, (SETTINGS, remedy), cancel),
+            self.owner(cancel),
+            self.mark(cancel)
+        );
+        let settings = settings.map_err(|error| self.unreadable(error))?;
+        Ok(Contents {
+            exists: true,
+            backups: catalog.backups,
+            writer: owner?.map(|record| record.token).unwrap_or_default(),
+            archived: mark.map(|mark| mark.at),
+            settings: settings.map(|(settings, _)| settings),
+        })
     }
 
     async fn store_file(

@@ -1,12 +1,14 @@
-//! Records in the repository up to which time the archive is complete. The printed range ends there, so a recovery to
-//! its end needs no later commit.
+//! Keeps two small files in the repository current.
 //!
-//! The worst case: a former writer replaces the mark until its next claim. A recovery to the last seconds then asks for
-//! `--accept-short`.
+//! The mark says up to which time the archive is complete. The printed range ends there, so a recovery to its end needs
+//! no later commit. The settings are for a restore after the loss of all hosts.
+//!
+//! The worst case: a former writer replaces a file until its next claim. A recovery to the last seconds then asks for
+//! `--accept-short`, or new hosts get that writer's settings.
 
 use super::job::{Job, Timer};
 use super::{Service, reading};
-use garden_backup::mark::Mark;
+use garden_backup::contents::StoredSettings;
 use std::time::Duration;
 
 /// The pause after a write, and the longest one after failures.
@@ -14,42 +16,72 @@ const PAUSES: (Duration, Duration) = (Duration::from_secs(5), Duration::from_sec
 
 const LIMIT: Duration = Duration::from_secs(120);
 
-#[derive(Default)]
-pub(super) struct Marker {
-    /// The last mark that the repository has confirmed.
-    pub stored: Option<Mark>,
+/// One of the files.
+pub(super) struct Marker<T> {
+    /// The last content that the repository has confirmed.
+    pub stored: Option<T>,
     /// Why the last write has failed.
     pub error: Option<String>,
-    writing: Option<Job<Mark>>,
+    writing: Option<Job<T>>,
     pause: Timer,
+}
+
+impl<T> Default for Marker<T> {
+    fn default() -> Self {
+        Self {
+            stored: None,
+            error: None,
+            writing: None,
+            pause: Timer::default(),
+        }
+    }
+}
+
+impl<T: PartialEq + Send + 'static> Marker<T> {
+    /// Collects the last write. Returns `wanted` if it is to be written now.
+    fn due(&mut self, wanted: Option<T>) -> Option<T> {
+        if let Some(result) = self.writing.as_mut().and_then(Job::ended) {
+            self.writing = None;
+            self.error = result.as_ref().err().map(super::described);
+            match result {
+                Ok(content) => {
+                    self.stored = Some(content);
+                    self.pause.set(PAUSES.0);
+                }
+                Err(_) => self.pause.back_off(PAUSES),
+            }
+        }
+        let is_free = self.writing.is_none() && self.pause.is_due();
+        wanted.filter(|wanted| is_free && self.stored.as_ref() != Some(wanted))
+    }
 }
 
 impl Service {
     pub(super) fn mark_archive(&mut self) {
-        let marker = &mut self.marker;
-        if let Some(result) = marker.writing.as_mut().and_then(Job::ended) {
-            marker.writing = None;
-            marker.error = result.as_ref().err().map(super::described);
-            match result {
-                Ok(mark) => {
-                    marker.stored = Some(mark);
-                    marker.pause.set(PAUSES.0);
-                }
-                Err(_) => marker.pause.back_off(PAUSES),
-            }
-        }
-        let is_free = marker.writing.is_none() && marker.pause.is_due();
         let mark = self.primary.server().and_then(|server| server.mark);
-        let is_new =
-            |mark: &Mark| is_free && self.coverage.is_some() && marker.stored != Some(*mark);
-        let Some(mark) = mark.filter(is_new) else {
+        let Some(mark) = self.marker.due(self.coverage.as_ref().and(mark)) else {
             return;
         };
         let config = self.config.clone();
-        marker.writing = Some(Job::spawn(&self.wake, LIMIT, |cancel| async move {
+        self.marker.writing = Some(Job::spawn(&self.wake, LIMIT, |cancel| async move {
             let (repository, data_dir) = (reading::open(&config)?, &config.postgresql.data_dir);
             repository.store_mark(&mark, data_dir, &cancel).await?;
             Ok(mark)
+        }));
+    }
+
+    pub(super) fn store_settings(&mut self) {
+        // An etcd from a backup has older settings than those in force.
+        let is_current = self.coverage.is_some() && self.status.newer_settings.is_empty();
+        let view = self.status.view.as_deref().filter(|_| is_current);
+        let Some(settings) = self.settings.due(view.and_then(StoredSettings::of)) else {
+            return;
+        };
+        let config = self.config.clone();
+        self.settings.writing = Some(Job::spawn(&self.wake, LIMIT, |cancel| async move {
+            let (repository, data_dir) = (reading::open(&config)?, &config.postgresql.data_dir);
+            let stored = repository.store_settings(&settings, data_dir, &cancel);
+            stored.await.map(|()| settings)
         }));
     }
 }

@@ -32,7 +32,9 @@ use crate::clock;
 use crate::lease::Etcd;
 use crate::lease::peers::Peers;
 use crate::postgres::PgContext;
+use garden_backup::contents::StoredSettings;
 use garden_backup::coverage::Coverage;
+use garden_backup::mark::Mark;
 use garden_backup::{State, due};
 use garden_config::AgentConfig;
 use garden_config::value::parse_bool;
@@ -67,7 +69,8 @@ struct Service {
     reader: reading::Reader,
     maker: make::Maker,
     keeper: upkeep::Keeper,
-    marker: marker::Marker,
+    marker: marker::Marker<Mark>,
+    settings: marker::Marker<StoredSettings>,
     director: assign::Director,
     runner: trial::Runner,
     /// What the backups are good for; `None` unless this is the primary of a writing cluster, and has listed them.
@@ -95,6 +98,7 @@ pub(crate) fn spawn(
         maker: Default::default(),
         keeper: Default::default(),
         marker: Default::default(),
+        settings: Default::default(),
         director: Default::default(),
         runner: Default::default(),
         coverage: None,
@@ -176,7 +180,7 @@ impl Service {
         if is_new || (&old.repository, &old.stanza) != (&new.repository, &new.stanza) {
             self.reader.start_over();
             self.maker.cancel();
-            (self.keeper, self.marker) = Default::default();
+            (self.keeper, self.marker, self.settings) = Default::default();
         }
         if old != new {
             self.reader.look_again();
@@ -201,6 +205,7 @@ impl Service {
         let coverage = self.judge();
         self.set_coverage(coverage);
         self.mark_archive();
+        self.store_settings();
         self.start_upkeep();
         self.start_backup();
         self.direct_trial().await;

@@ -300,6 +300,12 @@ impl Service {
             }
             return;
         }
+        // `gardenctl join` may tell a restored cluster to take over.
+        let is_told =
+            std::mem::replace(&mut reader.followed.0, self.store.token) != self.store.token;
+        if is_told && matches!(reader.access, Access::Reads { .. }) {
+            reader.look_again();
+        }
         let archiving = &self.ctx.archiving;
         let trouble = (archiving.trouble().is_some(), archiving.gap().is_some());
         let before = std::mem::replace(&mut reader.trouble, trouble);

@@ -288,6 +288,11 @@ impl Service {
             .zip(state.retention)
             .is_some_and(|(keep, it)| Retention::from(keep) != it);
         state.expiry_is_held = self.upkeep().is_some_and(Upkeep::is_stuck);
-        state.expiry_error = keeper.expiry_error.clone().or(self.marker.error.clone());
+        let errors = [
+            &keeper.expiry_error,
+            &self.marker.error,
+            &self.settings.error,
+        ];
+        state.expiry_error = errors.into_iter().find_map(Clone::clone);
     }
 }

@@ -71,7 +71,7 @@ pub struct Claim {
     pub changed: WallTime,
     /// The token of the writer, if the leader has found that to be another cluster; empty for a writer without one.
     pub reads: Option<String>,
-    /// The token of the site from which `gardenctl switchover-site` has moved the primary to this cluster.
+    /// The token of the writer that this cluster replaces, after `gardenctl switchover-site` or `init --restore-from`.
     pub inherits: Option<String>,
     /// As a reader, the cluster keeps its WAL, because it may yet take over. This lasts until it becomes a writer. So
     /// only a writer that a take-over has replaced discards WAL, and a reader that has done so in an earlier version.
@@ -128,6 +128,15 @@ impl Claim {
         let mut target: Self = serde_json::from_str(target.unwrap_or("{}")).ok()?;
         target.inherits = Some(token);
         serde_json::to_string(&target).ok()
+    }
+
+    /// The claim with which a cluster that was restored after the loss of all hosts replaces this writer. `None` once it
+    /// has a token, so that it never takes the repository back from a later writer.
+    pub fn succeeding(&self, writer: &str) -> Option<Self> {
+        self.token.is_none().then(|| Self {
+            inherits: Some(writer.to_owned()),
+            ..self.clone()
+        })
     }
 
     /// The claim that follows `before`, after the leader has found the repository at this place.

@@ -72,7 +72,7 @@ pub fn programs(bundle: &Bundle) -> CtlResult<()> {
         (bundle.haproxy, "/usr/sbin/haproxy", "haproxy"),
         (bundle.pgbouncer, "/usr/sbin/pgbouncer", "pgbouncer"),
         (
-            repository_of(bundle).is_some(),
+            repository_of(bundle).is_some() || bundle.restores(),
             "/usr/bin/pgbackrest",
             "pgbackrest",
         ),

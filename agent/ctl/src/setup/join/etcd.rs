@@ -38,7 +38,7 @@ fn has_started() -> CtlResult<bool> {
 pub async fn check(bundle: &Bundle, client: &EtcdClient) -> CtlResult<bool> {
     let (me, is_founder) = (&bundle.host, matches!(bundle.etcd, Etcd::Founder { .. }));
     // The hosts of a new cluster may join in any order.
-    let is_first = bundle.origin == "init";
+    let is_first = bundle.is_first();
     let snapshot = match client
         .read(if is_first { LOOK_LIMIT } else { ETCD_LIMIT })
         .await

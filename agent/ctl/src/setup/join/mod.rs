@@ -3,9 +3,13 @@
 //! `patroni.yml` is the last file of the bundle that is written, and nothing is started before it. So a host without that
 //! file can take any bundle, and on a host with it, `join` keeps all files and only completes the remaining steps.
 
+mod backups;
 mod checks;
 mod debian;
 mod etcd;
+mod restore;
+mod settings;
+mod trial;
 mod tuning;
 mod wait;
 
@@ -18,14 +22,29 @@ use crate::args::{Global, Join};
 use crate::error::{CtlResult, lists, says};
 use crate::proxy::{self, FOLLOW_UNIT, HAPROXY_UNIT, PGBOUNCER_UNIT};
 use crate::say;
-use garden_client::etcd::EtcdClient;
-use garden_config::{Loader, yaml};
-use proto::dcs::Keyspace;
+use garden_config::yaml;
 use std::fs::File;
 use std::path::Path;
+use trial::Trial;
 
-/// Holds the bundle's certificates and configuration during the checks. It is in memory, and only root may enter it.
-const TRIAL: &str = "/run/garden-join";
+/// What this bundle has done on the host before.
+#[derive(Clone, Copy, PartialEq)]
+enum Attempt {
+    /// Nothing.
+    First,
+    /// It has written all its files.
+    Repeated,
+    /// The same, but the restore has other options now.
+    Corrected,
+}
+
+/// What the checks have found.
+struct Checked {
+    /// Debian's services, which are to be switched off.
+    defaults: debian::Defaults,
+    runs_etcd: bool,
+    succession: Option<restore::Succession>,
+}
 
 /// Checks the host, writes its files, starts its services, and waits until it is a member.
 pub async fn join(args: &Join) -> CtlResult<()> {
@@ -35,37 +54,54 @@ pub async fn join(args: &Join) -> CtlResult<()> {
         return etcd::rejoin().await;
     };
     let mut bundle = Bundle::read(path)?;
-    let is_repeated = checks::is_repeated(&bundle)?;
-    if is_repeated {
-        bundle.config = host::local_config()?.doc().clone().into();
-    } else if bundle.text("/postgresql/bin_dir").is_none() && bundle.origin == "init" {
-        let scope = bundle.scope().to_owned();
-        bundle::use_postgres(&mut bundle.config, &scope, debian::newest_postgres()?);
-    }
-    let checked = check(&bundle, is_repeated).await;
-    files::remove(TRIAL)?;
-    let (defaults, runs_etcd) = checked?;
+    let attempt = prepare(&mut bundle)?;
+    let checked = check(&mut bundle, attempt).await?;
 
-    defaults.switch_off()?;
-    checks::ports(&bundle, runs_etcd, &[])?;
-    if !is_repeated {
-        write_bundle(&bundle)?;
+    checked.defaults.switch_off()?;
+    checks::ports(&bundle, checked.runs_etcd, &[])?;
+    match attempt {
+        Attempt::First => write_bundle(&bundle)?,
+        Attempt::Repeated => {}
+        Attempt::Corrected => {
+            systemd::systemctl(&["stop", AGENT.name])?;
+            write_bundle(&bundle)?;
+        }
     }
     let units = put_services(&bundle)?;
     let session = Session::open(&Global::of_file(CONFIG))?;
     let client = session.etcd_of(bundle.scope())?;
-    if runs_etcd {
+    if checked.runs_etcd {
         etcd::enter(&bundle.host, &bundle.etcd, &session, &client).await?;
     }
     units
         .iter()
         .try_for_each(|unit| systemd::enable_and_start(unit))?;
-    wait::until_member(&session, &bundle, &units).await?;
+    wait::until_member(&session, &bundle, &units, checked.succession.as_ref()).await?;
     say!(
         "Delete {}: it contains the cluster's passwords.",
         path.display()
     );
     Ok(())
+}
+
+/// Gives the bundle the configuration that the host has already, or else the host's PostgreSQL.
+fn prepare(bundle: &mut Bundle) -> CtlResult<Attempt> {
+    if !checks::is_repeated(bundle)? {
+        let has_version = bundle.text("/postgresql/bin_dir").is_some() || bundle.restores();
+        if bundle.is_first() && !has_version {
+            let scope = bundle.scope().to_owned();
+            bundle::use_postgres(&mut bundle.config, &scope, debian::newest_postgres()?);
+        }
+        return Ok(Attempt::First);
+    }
+    let installed = serde_json::Value::from(host::local_config()?.doc().clone());
+    if bundle.restores()
+        && installed.pointer(restore::ORDER) != bundle.config.pointer(restore::ORDER)
+    {
+        return Ok(Attempt::Corrected);
+    }
+    bundle.config = installed;
+    Ok(Attempt::Repeated)
 }
 
 /// Keeps a second `join` out. The kernel releases the lock when the process ends.
@@ -80,50 +116,42 @@ fn lock() -> CtlResult<File> {
     })
 }
 
-/// Makes all checks. Returns the services to switch off, and whether this host runs a member of etcd.
-async fn check(bundle: &Bundle, is_repeated: bool) -> CtlResult<(debian::Defaults, bool)> {
+/// Makes all checks, and completes the bundle of a restore.
+async fn check(bundle: &mut Bundle, attempt: Attempt) -> CtlResult<Checked> {
     checks::address(&bundle.host)?;
     checks::programs(bundle)?;
-    if !is_repeated {
+    let is_new = attempt != Attempt::Repeated;
+    let trial = Trial::new(bundle, !is_new)?;
+    let client = trial.client(bundle)?;
+    if attempt == Attempt::Corrected {
+        restore::must_be_open(&client).await?;
+    }
+    let mut succession = None;
+    if bundle.restores() {
+        let contents = restore::read(bundle, &trial)?;
+        succession = restore::succession(bundle, &contents);
+        if is_new {
+            restore::complete(bundle, &contents)?;
+            checks::programs(bundle)?;
+        }
+    }
+    if attempt == Attempt::First {
         checks::no_data(bundle)?;
         checks::repository(bundle)?;
     }
-    let client = trial_client(bundle, is_repeated)?;
+    if is_new && bundle.restores() {
+        restore::must_be_possible(bundle, &trial, &client).await?;
+    } else if is_new && bundle.is_first() {
+        backups::must_be_unused(bundle, &trial, &client).await?;
+    }
     let runs_etcd = etcd::check(bundle, &client).await?;
     let defaults = debian::Defaults::find(bundle, runs_etcd).await?;
     checks::ports(bundle, runs_etcd, &defaults.ports())?;
-    Ok((defaults, runs_etcd))
-}
-
-/// A client of the cluster's etcd, before any file is installed.
-fn trial_client(bundle: &Bundle, is_repeated: bool) -> CtlResult<EtcdClient> {
-    files::remove(TRIAL)?;
-    let certs = bundle
-        .certs
-        .iter()
-        .map(|(name, text)| (format!("certs/{name}"), text));
-    let others = bundle.files.iter().map(|(name, text)| (name.clone(), text));
-    let mut config = yaml::to_string(&bundle.config);
-    if !is_repeated {
-        config = config.replace(&format!("{ETC}/"), &format!("{TRIAL}/"));
-    }
-    for (name, text) in certs
-        .chain(others)
-        .chain([(String::from("patroni.yml"), &config)])
-    {
-        let path = Path::new(TRIAL).join(name);
-        files::make_dir(path.parent().unwrap_or(&path), 0o700)?;
-        files::write(path, text, Access::PRIVATE)?;
-    }
-    let loader = Loader::new(
-        Some(&Path::new(TRIAL).join("patroni.yml")),
-        Default::default(),
-    )?;
-    let (config, _) = loader.load_any()?.control()?;
-    Ok(EtcdClient::open(
-        &config.etcd,
-        Keyspace::new(&config.namespace, bundle.scope()),
-    )?)
+    Ok(Checked {
+        defaults,
+        runs_etcd,
+        succession,
+    })
 }
 
 fn write_bundle(bundle: &Bundle) -> CtlResult<()> {
