@@ -1,9 +1,12 @@
 //! Finds pooler settings that would stall clients or prevent pausing them during a switchover, for `gardenctl doctor`.
 
 use super::route;
-use crate::postgres::PgContext;
+use crate::postgres::{PgContext, connect};
+use anyhow::Context;
+use garden_client::disk;
 use garden_client::pooler::{Console, State};
 use garden_client::postgres::ConnectError;
+use garden_ctl::proxy;
 use proto::config::Pooler;
 use tokio::task::JoinSet;
 
@@ -47,7 +50,45 @@ pub async fn findings(ctx: &PgContext) -> Findings {
                 .push(pooler.console.to_string());
         }
     }
+    if let Some(problems) = &mut found.problems {
+        problems.extend(of_installed(ctx).await);
+    }
     found
+}
+
+/// Whether the PgBouncer that `join` has installed on this host could use up the connections for superusers. The console
+/// of older versions does not show the limit of a role, so the file is read.
+async fn of_installed(ctx: &PgContext) -> Vec<String> {
+    const RESERVED: &str =
+        "SELECT pg_catalog.current_setting('superuser_reserved_connections')::int8";
+    let config = ctx.config();
+    if config.pooler_authentication.username.as_deref() != Some(proxy::POOLER_USER) {
+        return Vec::new();
+    }
+    let check = async {
+        let file = disk::on_disk(|| disk::read_small(proxy::PGBOUNCER_INI.as_ref())).await;
+        let Some(ini) = file.context("the disk does not respond")?? else {
+            return Ok(Vec::new());
+        };
+        // Other checks report a server that does not run.
+        let Ok(client) = connect::superuser(ctx).await else {
+            return Ok(Vec::new());
+        };
+        let reserved: i64 = client.query_one(RESERVED, &[]).await?.try_get(0)?;
+        anyhow::Ok(proxy::lockout(
+            &String::from_utf8_lossy(&ini),
+            &connect::user_of(&config.postgresql.superuser),
+            ctx.cluster().poolers.len(),
+            reserved.try_into()?,
+        ))
+    };
+    let unchecked = |err| {
+        vec![format!(
+            "the limits in {} were not checked: {err:#}",
+            proxy::PGBOUNCER_INI
+        )]
+    };
+    check.await.unwrap_or_else(unchecked)
 }
 
 async fn of_console(ctx: &PgContext, pooler: &Pooler, state: &State) -> Vec<String> {
@@ -73,7 +114,7 @@ async fn of_console(ctx: &PgContext, pooler: &Pooler, state: &State) -> Vec<Stri
     if state.setting("server_tls_sslmode") == "disable" && demands_tls(ctx).await == Some(true) {
         found.push(String::from("server_tls_sslmode is disable, but pg_hba.conf admits other hosts only with TLS; set it to verify-full"));
     }
-    let user = crate::postgres::connect::user_of(login);
+    let user = connect::user_of(login);
     let mut admins = state.setting("admin_users").split(',');
     if !admins.any(|admin| admin.trim() == user.as_str()) && state.setting("auth_type") != "any" {
         found.push(format!("{user} is not in admin_users, and cannot pause"));
@@ -100,6 +141,6 @@ async fn of_route(ctx: &PgContext, pooler: &Pooler) -> Option<String> {
 async fn demands_tls(ctx: &PgContext) -> Option<bool> {
     const QUERY: &str = "SELECT pg_catalog.bool_and(type = 'hostssl') FROM pg_catalog.pg_hba_file_rules \
         WHERE type <> 'local' AND auth_method <> 'reject' AND address NOT IN ('127.0.0.1', '::1', 'localhost')";
-    let client = crate::postgres::connect::superuser(ctx).await.ok()?;
+    let client = connect::superuser(ctx).await.ok()?;
     client.query_one(QUERY, &[]).await.ok()?.try_get(0).ok()
 }

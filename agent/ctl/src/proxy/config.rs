@@ -3,7 +3,8 @@
 //! Several places in the file have one line for each server. Only these lines and the [`Notes`] are ever rewritten, so an
 //! owner's other changes stay.
 
-use super::server::{Server, label};
+use super::pgbouncer::PORT;
+use super::server::{Server, label, with_port};
 use super::{HAPROXY_CFG, RUN_DIR};
 use proto::config::host_and_port;
 use serde::{Deserialize, Serialize};
@@ -25,6 +26,9 @@ const SPARES: u8 = 8;
 
 /// How the name of a spare server begins. One digit follows, so no member has such a name.
 pub(super) const SPARE: &str = "spare:";
+
+/// The section that leads to the members' PgBouncers. An owner's own section is unlikely to have this name.
+pub(super) const POOLED: &str = "member_poolers";
 
 /// What the follower remembers in the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,6 +59,8 @@ enum Place {
     WritesWithoutSessions,
     Sessions,
     Reads,
+    /// Only on a host of applications.
+    Pooled,
 }
 
 impl Place {
@@ -65,7 +71,7 @@ impl Place {
             Self::Primary | Self::WritesWithoutSessions | Self::Reads => {
                 format!("server {name} {address} check port {rest_port}{state}")
             }
-            Self::Writes => format!("server {name} {address} check{state}"),
+            Self::Writes | Self::Pooled => format!("server {name} {address} check{state}"),
             Self::Choice => format!("use-server {name} if one_primary {is_up}"),
             Self::Sessions => {
                 format!("http-request return status 200 if {{ path /{name} }} {is_up}")
@@ -74,7 +80,11 @@ impl Place {
     }
 
     fn lines(self, servers: &[Server]) -> Vec<String> {
-        let real = |one: &Server| self.line(one.label(), &one.address(), one.rest_port());
+        let address = |one: &Server| match self {
+            Self::Pooled => with_port(one.host(), PORT),
+            _ => one.address(),
+        };
+        let real = |one: &Server| self.line(one.label(), &address(one), one.rest_port());
         // A disabled server is never contacted.
         let spare = |number| self.line(&format!("{SPARE}{number}"), "127.0.0.1:1", 1);
         let real = servers.iter().map(real);
@@ -121,6 +131,7 @@ fn classified(text: &str) -> impl Iterator<Item = (&str, Option<Place>)> {
                 Some(Place::Sessions)
             }
             ("reads", ["server", ..]) => Some(Place::Reads),
+            (POOLED, ["server", ..]) => Some(Place::Pooled),
             _ => None,
         };
         (line, place)
@@ -160,6 +171,7 @@ impl List {
             }
             places.insert(place);
         }
+        places.remove(&Place::Pooled);
         if places.len() < if has_sessions(text) { 5 } else { 4 } {
             return Err("one of its sections was renamed or has lost its servers".into());
         }
@@ -190,10 +202,7 @@ impl List {
 ///
 /// With `ca_file`, a path without spaces, the checks use TLS. Without `scope`, the follower learns it from the members.
 pub fn haproxy_cfg(servers: &[Server], scope: Option<&str>, ca_file: Option<&str>) -> String {
-    let everywhere = match servers.iter().any(Server::is_ipv6) {
-        true => "::",
-        false => "*",
-    };
+    let everywhere = everywhere(servers);
     let mut lines = Vec::new();
     for line in SHIPPED.lines().skip_while(|line| *line != "global") {
         let about_nodes = ["GARDEN_NODE", ".connect_address"];
@@ -217,6 +226,42 @@ pub fn haproxy_cfg(servers: &[Server], scope: Option<&str>, ca_file: Option<&str
     list.servers = servers.to_vec();
     list.servers.sort();
     list.write(&equipped(&lines.join("\n"), Path::new(RUN_DIR)))
+}
+
+/// The address that stands for all of this host's.
+fn everywhere(servers: &[Server]) -> &'static str {
+    match servers.iter().any(Server::is_ipv6) {
+        true => "::",
+        false => "*",
+    }
+}
+
+/// Adds port 6432, which leads to the PgBouncers of the members, to a file from [`haproxy_cfg`].
+///
+/// The worst case: a PgBouncer that accepts connections keeps getting them, also if it cannot reach the primary.
+///
+/// # Errors
+/// When it is another file.
+pub fn with_pooled_port(text: &str) -> Result<String, String> {
+    let list = List::read(text)?;
+    let everywhere = everywhere(&list.servers);
+    let text = text.replacen("maxconn 2200", "maxconn 3200", 1);
+    let text = text.replacen("More than both ports", "More than the three ports", 1);
+    Ok(list.write(&format!(
+        "{text}
+# Each member's PgBouncer leads to the primary, so a switchover changes nothing here. A request to cancel a query
+# must reach the PgBouncer of its session, so all connections go to one of them until that one fails.
+listen {POOLED}
+    bind {everywhere}:{PORT}
+    balance first
+    stick-table type integer size 1
+    stick on int(1)
+    retries 2
+    option redispatch 1
+    default-server no-check-ssl fastinter 1s downinter 1s
+    server
+"
+    )))
 }
 
 /// A file from version 0.5.0 with what the follower needs; `None` for any other file.

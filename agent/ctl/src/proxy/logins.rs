@@ -149,6 +149,11 @@ fn with_lookup_user(ini: &str, superuser: &str, wanted: &str) -> String {
     };
     let line = |line: &str| match is_database(line) {
         true => line.split_inclusive(' ').map(word).collect(),
+        false if line.starts_with(DEPUTY_PREFIX) => String::new(),
+        // A deputy is a superuser, too, and must not use up PostgreSQL's reserved connections.
+        false if line == "[users]\n" && wanted != superuser => {
+            format!("{line}{wanted} = max_user_connections=2\n")
+        }
         false => line.to_owned(),
     };
     ini.split_inclusive('\n').map(line).collect()
@@ -164,7 +169,11 @@ mod tests {
         let ini = crate::proxy::pgbouncer_ini(None) + own;
         let during = with_lookup_user(&ini, "postgres", "garden_rotation_1");
         assert_eq!(lookup_user(&during), Some("garden_rotation_1"));
-        assert!(during.ends_with(own));
+        assert!(during.ends_with(own) && during.contains("\ngarden_rotation_1 = max_user_"));
+        assert_eq!(
+            with_lookup_user(&during, "postgres", "garden_rotation_1"),
+            during
+        );
         assert_eq!(with_lookup_user(&during, "postgres", "postgres"), ini);
     }
 }

@@ -20,12 +20,14 @@ mod server;
 mod tests;
 mod trust;
 
-pub use config::haproxy_cfg;
 pub(crate) use config::listed_host;
+pub use config::{haproxy_cfg, with_pooled_port};
 pub(crate) use follow::follow_members;
 pub(crate) use logins::{DEPUTY_FILE, DEPUTY_PREFIX, lookup_user};
 pub(crate) use pgbouncer::without_pooler;
-pub use pgbouncer::{POOLER_USER, add_pooler, pgbouncer_ini, pgbouncer_users, pooler};
+pub use pgbouncer::{
+    POOLER_USER, add_pooler, lockout, pgbouncer_ini, pgbouncer_users, pooler, reserved_connections,
+};
 pub use server::Server;
 pub(crate) use trust::until_loaded as until_authorities_loaded;
 

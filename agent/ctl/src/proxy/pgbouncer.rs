@@ -1,7 +1,7 @@
 //! The PgBouncer of a host: its files, and its entry in `garden.poolers`.
 
-use super::PGBOUNCER_USERS;
 use super::server::with_port;
+use super::{PGBOUNCER_INI, PGBOUNCER_USERS};
 use crate::access::session::Session;
 use crate::args::Group;
 use crate::error::{CtlResult, says};
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 /// The user of PgBouncer's console, for `garden.pooler_authentication`. It is no role of PostgreSQL.
 pub const POOLER_USER: &str = "garden_pooler";
 
-const PORT: u16 = 6432;
+pub(super) const PORT: u16 = 6432;
 
 /// HAProxy's port for writes.
 const WRITES: u16 = 5000;
@@ -25,6 +25,65 @@ const QUERY: &str = "auth_query = SELECT usename, passwd FROM pg_catalog.pg_shad
 
 /// Before version 1.26.2, PgBouncer replaces a null password with a fixed text, and accepts that text from a client.
 const HAS_PASSWORD: &str = "passwd IS NOT NULL";
+
+/// How many connections one PgBouncer opens as the superuser, to look up passwords or for clients. PostgreSQL keeps all
+/// other roles out of its reserved connections, so only these could lock out the agent and the administrator.
+const SUPERUSER_CONNECTIONS: u64 = 5;
+
+/// The reserved connections that the pools must leave to the agents and the administrator.
+const LEFT: u64 = 5;
+
+/// `superuser_reserved_connections` for a new cluster. It has room for one more host, and for at least four.
+pub fn reserved_connections(hosts: usize) -> u64 {
+    (hosts.max(3) as u64 + 1) * SUPERUSER_CONNECTIONS + LEFT
+}
+
+/// The number of connections that this `pgbouncer.ini` allows a role; `None` if there is no limit.
+fn connection_limit(ini: &str, role: &str) -> Option<u64> {
+    const KEY: &str = "max_user_connections";
+    let (mut section, mut own, mut general) = ("", None, None);
+    for line in ini.lines().map(str::trim) {
+        match line
+            .split_once('=')
+            .map(|(key, value)| (key.trim(), value.trim()))
+        {
+            None if line.starts_with('[') => section = line,
+            Some((KEY, value)) if section == "[pgbouncer]" => general = value.parse().ok(),
+            Some((name, value)) if section == "[users]" && name.trim_matches('"') == role => {
+                let number = value
+                    .split_once(KEY)
+                    .map(|(_, rest)| rest.trim_start_matches([' ', '=']));
+                own = number.and_then(|text| text.split_whitespace().next()?.parse::<u64>().ok());
+            }
+            _ => {}
+        }
+    }
+    own.or(general).filter(|limit| *limit > 0)
+}
+
+/// Why this many PgBouncers with this file could use up the connections that PostgreSQL reserves, and what to do.
+pub fn lockout(ini: &str, superuser: &str, poolers: usize, reserved: u64) -> Vec<String> {
+    const RISK: &str = "so busy pools can lock out the agent and the administrator";
+    let limit = connection_limit(ini, superuser);
+    let mut found = Vec::from_iter(limit.is_none().then(|| {
+        format!(
+            "PgBouncer opens any number of connections as {superuser}, {RISK}; add the lines `[users]` and \
+             `{superuser} = max_user_connections={SUPERUSER_CONNECTIONS}` to {PGBOUNCER_INI}, and run `systemctl reload garden-pgbouncer`"
+        )
+    }));
+    let all = limit
+        .unwrap_or(SUPERUSER_CONNECTIONS)
+        .saturating_mul(poolers as u64);
+    let needed = all.saturating_add(LEFT);
+    if reserved < needed {
+        let advised = needed.max(reserved_connections(poolers));
+        found.push(format!(
+            "PostgreSQL reserves only {reserved} connections for superusers, {RISK}; run `gardenctl edit-config \
+             -p superuser_reserved_connections={advised}` and `gardenctl roll`. Applications then have that many fewer than max_connections"
+        ));
+    }
+    found
+}
 
 /// `pgbouncer.ini`, the same for all hosts. With `certs_dir`, both sides use TLS.
 pub fn pgbouncer_ini(certs_dir: Option<&str>) -> String {
@@ -46,6 +105,10 @@ server_tls_ca_file = {dir}/ca.crt
 [databases]
 * = host=127.0.0.1 port={WRITES} auth_user=postgres
 
+[users]
+; These connections may take those that PostgreSQL reserves for superusers. Logins wait while all of them are busy.
+postgres = max_user_connections={SUPERUSER_CONNECTIONS}
+
 [pgbouncer]
 listen_addr = *
 listen_port = {PORT}
@@ -65,6 +128,8 @@ pool_mode = transaction
 max_client_conn = 1000
 ; For each database and user, on each host.
 default_pool_size = 20
+; All pools together may want more than max_connections, so a pool soon gives back what it does not use.
+server_idle_timeout = 60
 ; With the default, one failed login stalls all clients for 15 s.
 server_login_retry = 1
 server_connect_timeout = 3

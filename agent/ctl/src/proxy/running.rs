@@ -2,7 +2,8 @@
 //!
 //! A server cannot be renamed there, so it is recognised by its address.
 
-use super::config::SPARE;
+use super::config::{POOLED, SPARE};
+use super::pgbouncer::PORT;
 use super::server::Server;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -16,7 +17,7 @@ const LIMIT: Duration = Duration::from_secs(2);
 
 /// The backends, in the order in which a server is enabled. HAProxy takes it for up at first, for the instant until the
 /// next command. In this order, it gets no connection for writes in that instant.
-const BACKENDS: [&str; 3] = ["current_primary", "writes", "reads"];
+const BACKENDS: [&str; 4] = ["current_primary", "writes", "reads", POOLED];
 
 /// The bits of `srv_admin_state` that mean maintenance.
 pub(super) const MAINTENANCE: u32 = 0x23;
@@ -150,12 +151,16 @@ impl Running {
     fn point(&self, backend: &str, name: &str, member: &Wanted<'_>) -> Option<String> {
         let row = self.row(backend, name)?;
         let mut settings = Vec::new();
-        if !row.address.is_some_and(|at| member.addresses.contains(&at)) {
-            let address = member.addresses.first()?;
+        let mut addresses = member.addresses.clone();
+        if backend == POOLED {
+            addresses.iter_mut().for_each(|one| one.set_port(PORT));
+        }
+        if !row.address.is_some_and(|at| addresses.contains(&at)) {
+            let address = addresses.first()?;
             settings.push(format!("addr {} port {}", address.ip(), address.port()));
         }
         // A check without a port asks HAProxy itself.
-        if ![0, member.server.rest_port()].contains(&row.rest_port) {
+        if backend != POOLED && ![0, member.server.rest_port()].contains(&row.rest_port) {
             settings.push(format!("check-port {}", member.server.rest_port()));
         }
         if !row.enabled {

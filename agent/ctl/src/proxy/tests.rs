@@ -113,6 +113,42 @@ fn a_rewrite_keeps_the_changes_of_the_owner_or_does_not_happen() {
 }
 
 #[test]
+fn the_pooled_port_follows_the_members() {
+    let file = |list: &List| {
+        let plain = haproxy_cfg(&list.servers, None, Some("/ca.crt"));
+        super::with_pooled_port(&plain).expect("our file")
+    };
+    let (one, two) = (list(&[A]), list(&[A, B]));
+    assert_eq!(two.write(&file(&one)), file(&two));
+    assert!(file(&two).contains("192.0.2.2:6432 check\n") && file(&two).contains("maxconn 3200"));
+    assert_eq!(List::read(&file(&two)), Ok(two));
+}
+
+#[test]
+fn pools_that_could_take_the_reserved_connections_are_found() {
+    let ini = super::pgbouncer_ini(None);
+    let found = |ini: &str, hosts, reserved| super::lockout(ini, "postgres", hosts, reserved);
+    for hosts in [1, 3, 20] {
+        let reserved = super::reserved_connections(hosts);
+        assert_eq!(found(&ini, hosts + 1, reserved), [""; 0]);
+    }
+    assert!(found(&ini, 5, 25).concat().contains("connections=35`"));
+    for (old, new, problems) in [
+        ("\npostgres =", "\n;postgres =", 1),
+        ("connections=5", "connections=0", 1),
+        ("connections=5", "connections=50", 1),
+        ("connections=5", "connections = 2 pool_mode=session", 0),
+        ("[users]", "[pgbouncer]\nmax_user_connections = 6", 0),
+    ] {
+        assert_eq!(
+            found(&ini.replace(old, new), 3, 25).len(),
+            problems,
+            "{new}"
+        );
+    }
+}
+
+#[test]
 fn a_password_stays_one_field_of_the_pooler() {
     let users = pgbouncer_users(&[("u", "a\" \"b")]);
     assert_eq!(users.as_deref(), Ok("\"u\" \"a\"\" \"\"b\"\n"));
