@@ -331,7 +331,7 @@ fn escalation(why: StopReason) -> Escalation {
 
 async fn carry_out_job(cx: &JobCx, job: &Job) -> Result<JobEnd, JobError> {
     match job {
-        Job::Bootstrap => bootstrap::run(cx).await,
+        Job::Bootstrap => super::context::without_haste(bootstrap::run(cx)).await,
         Job::Clone {
             source,
             follow,

@@ -174,12 +174,27 @@ pub(super) async fn pg_upgrade(old: &Private, new: &Private, state: &State) -> R
             .filter(|word| *word != "|");
         let words = Vec::from_iter(words).join(" ");
         let cause = words.split(" Consult the last").next().unwrap_or_default();
-        bail!(
-            "pg_upgrade: {cause}{}",
-            details(&programs.ctx.data_dir().join("pg_upgrade_output.d"))
-        );
+        let quotes = details(&programs.ctx.data_dir().join("pg_upgrade_output.d"));
+        bail!("pg_upgrade: {}{quotes}", headline(cause, &quotes));
     }
     Ok(output.took.as_secs_f64())
+}
+
+/// What `pg_upgrade` has printed, unless `pg_restore` names the cause. The server's log also has harmless errors, and those
+/// of the sessions that ended after the first failure.
+fn headline(printed: &str, quotes: &str) -> String {
+    let of_restore = quotes
+        .lines()
+        .filter(|line| line.contains("pg_restore: error:"));
+    let mut errors = of_restore.filter_map(|line| line.split_once("ERROR:"));
+    match errors.next() {
+        Some((_, error)) => format!(
+            "the new version refuses the schema: {}. Check that it has your extensions, and that it is the latest minor \
+             release: one that is older than the present version's may not know all that this has stored",
+            error.trim()
+        ),
+        None => printed.to_owned(),
+    }
 }
 
 /// The findings and errors in `pg_upgrade`'s files, which are removed with the new data directory.

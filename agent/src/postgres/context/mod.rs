@@ -49,6 +49,19 @@ pub const SHORT_PROGRAM_LIMIT: Duration = Duration::from_secs(5);
 /// The same for work that no failover waits for, and that may run at a low priority on a busy machine.
 const PATIENT_PROGRAM_LIMIT: Duration = Duration::from_secs(600);
 
+/// The same during a bootstrap. The control file is read under a lock, so this stays well below the limit above.
+const BOOTSTRAP_PROGRAM_LIMIT: Duration = Duration::from_secs(120);
+
+tokio::task_local! {
+    /// No program that this task runs has a shorter timeout.
+    static LEAST_LIMIT: Duration;
+}
+
+/// Runs a bootstrap. No failover waits for it, and a timeout would set its data aside and stop the agent.
+pub(super) async fn without_haste<T>(bootstrap: impl Future<Output = T>) -> T {
+    LEAST_LIMIT.scope(BOOTSTRAP_PROGRAM_LIMIT, bootstrap).await
+}
+
 /// Why a short-running program failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ProgramError {
@@ -382,7 +395,8 @@ impl PgContext {
         input: Stdio,
         limit: Duration,
     ) -> Result<Printed, ProgramError> {
-        let (path, limit) = (self.bin(name), limit.max(self.least_limit));
+        let of_task = LEAST_LIMIT.try_with(|least| *least).unwrap_or_default();
+        let (path, limit) = (self.bin(name), limit.max(self.least_limit).max(of_task));
         let program = path.display().to_string();
         let mut command = Command::new(&path);
         command
