@@ -37,6 +37,7 @@ pub mod hangup;
 pub mod journal;
 pub mod log;
 mod procedure;
+mod reserve;
 pub mod systemd;
 pub mod watchdog;
 

@@ -264,7 +264,11 @@ impl Builder {
                 false => disks::make(&disk)?,
             }
             give(&disk, user)?;
-            let data = serde_json::json!({ "postgresql": { "data_dir": disk.join("data") } });
+            // Tests leave an exact amount of room, which a reserve would change at any moment.
+            let data = serde_json::json!({
+                "postgresql": { "data_dir": disk.join("data") },
+                "garden": { "disk_reserve_mb": 0 },
+            });
             template::overlay(&mut settings.local, &data);
         }
         let yaml = template::node_yaml(&settings, ports, which, &dir, &binaries.postgres)?;

@@ -504,7 +504,8 @@ mod tests {
                 "compact_etcd",
                 "pid_namespace",
                 "bootstrap_exit_status",
-                "doctor_interval"
+                "doctor_interval",
+                "disk_reserve_mb"
             ]
         );
         assert!(of("restapi").contains(&"authentication"));

@@ -213,6 +213,7 @@ fn serve(
         state.peers.clone(),
         state.published.clone(),
     ));
+    tokio::spawn(crate::reserve::keep(state.postgres.clone()));
     crate::rest::serve(state)
 }
 

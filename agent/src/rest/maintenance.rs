@@ -7,6 +7,7 @@ use super::extract::{Body, Parameters};
 use super::shared::Shared;
 use crate::clock;
 use crate::postgres::conf::ConfState;
+use crate::postgres::jobs::target_dir;
 use crate::postgres::jobs::would_start::{Passed, check_in_advance};
 use crate::postgres::{Installed, connect, start_obstacle, upkeep};
 use axum::extract::State;
@@ -26,6 +27,9 @@ const APPLY_LIMIT: Duration = Duration::from_secs(3);
 
 /// Timeout for reading the installed version. `gardenctl list` waits only one second for an agent.
 const VERSION_LIMIT: Duration = Duration::from_millis(300);
+
+/// Timeout for removing the reserve.
+const RELEASE_LIMIT: Duration = Duration::from_secs(10);
 
 /// Timeout for counting the transactions.
 const COUNT_LIMIT: Duration = Duration::from_secs(2);
@@ -199,6 +203,18 @@ pub(super) async fn checkpoint(State(shared): State<Arc<Shared>>) -> Answer {
 pub(super) async fn scan(State(shared): State<Arc<Shared>>) -> Answer {
     shared.state.postgres.damage.note_failed_clone();
     Answer::text(202, "the pages are scanned")
+}
+
+/// `DELETE /garden/reserve`.
+pub(super) async fn release_reserve(State(shared): State<Arc<Shared>>) -> Answer {
+    let dir = shared.state.postgres.data_dir();
+    let work = move || (crate::reserve::release(&dir), target_dir::full(&dir));
+    match timeout(RELEASE_LIMIT, tokio::task::spawn_blocking(work)).await {
+        Ok(Ok((Ok(done), None))) => Answer::text(200, done),
+        Ok(Ok((Ok(done), Some(full)))) => Answer::text(409, format!("{done}. {full}")),
+        Ok(Ok((Err(err), _))) => Answer::text(503, format!("cannot release its reserve: {err}")),
+        _ => Answer::text(503, "has a disk that does not respond"),
+    }
 }
 
 /// `POST /garden/analyze`.

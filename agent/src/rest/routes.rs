@@ -91,6 +91,7 @@ pub(super) fn router(shared: Arc<Shared>) -> Router {
         .on(operation("POST", "garden/drain", Checked, Mandatory, &[200, 400, 401, 403, 411], "Treat this standby for `seconds`, at most 60, as if it had the tag noloadbalance."), maintenance::drain)
         .on(operation("POST", "garden/checkpoint", Checked, NoBody, &[200, 401, 403, 503], "Run CHECKPOINT, and respond when it has ended."), maintenance::checkpoint)
         .on(operation("POST", "garden/scan", Checked, NoBody, &[202, 401, 403], "Scan all databases for damaged pages, unless that has just been done. A member whose clone fails on checksums sends this."), maintenance::scan)
+        .on(operation("DELETE", "garden/reserve", Checked, NoBody, &[200, 401, 403, 409, 503], "Release the reserve of the data directory's disk, if that is short of space. 409: a disk is still full."), maintenance::release_reserve)
         .on(operation("POST", "garden/analyze", Checked, NoBody, &[200, 401, 403, 503], "Run ANALYZE in all databases, and respond when it has ended."), maintenance::analyze)
         .on(step, procedure::step)
         .on(operation("GET", "garden/copy", Checked, NoBody, &[200, 401, 403], "The restored copy that this member keeps or makes, or null."), copy::status)

@@ -42,16 +42,16 @@ pub fn health(patient: &Patient<'_>, notes: &mut Notes) {
             .iter()
             .filter(|disk| disk.free < (disk.total / LITTLE.0).min(LITTLE.1))
         {
-            let (free, total, advice) = (
-                size(disk.free),
-                size(disk.total),
-                Trouble::DiskFull.advice(),
-            );
+            let trouble = match disk.free < NONE_LEFT {
+                true => Trouble::DiskFull,
+                false => Trouble::DiskNearlyFull,
+            };
+            let (free, total, advice) = (size(disk.free), size(disk.total), trouble.advice());
             let text = format!(
                 "{name}: the disk of {} has only {free} of {total} left. {advice}",
                 disk.path
             );
-            match disk.free < NONE_LEFT {
+            match trouble.is_outage() {
                 true => notes.fail(CHECK, text).from(Origin::Cause).of(name),
                 false => notes.warn(CHECK, text).of(name),
             };

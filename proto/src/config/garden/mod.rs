@@ -239,6 +239,8 @@ settings! {
         bootstrap_exit_status: bool = false,
         /// Seconds between the runs of `doctor` for messages and metrics. All times of the messages follow from it. More than 180 counts as 180. 0 switches the runs off, and the messages with them.
         doctor_interval: u64 = 60,
+        /// Megabytes that are held back on the disk of the data, for `gardenctl release-reserve`. At most a tenth of the disk is taken. Less than 64 switches the reserve off.
+        disk_reserve_mb: u64 = 512,
     }
 }
 

@@ -65,7 +65,7 @@ causes! {
         "Back up any data that only this member has. Then run `gardenctl reinit {scope} {member}`, which replaces its data \
          with a new clone";
     DiskFull = "disk-full", "A file system is full.",
-        "The agent retries automatically as soon as there is free space";
+        "The agent retries automatically as soon as there is free space. For room to drop a table, run `gardenctl release-reserve {scope}`";
     OutOfMemory = "out-of-memory", "PostgreSQL cannot get its shared memory.",
         "Lower shared_buffers with `gardenctl edit-config {scope}`, or in the file of this member";
     MissingLibrary = "missing-library", "PostgreSQL cannot load a library.",

@@ -76,7 +76,7 @@ impl Trouble {
                 "Check the data directory, pg_wal and each tablespace with df. Enlarge the file system, or remove other files from it, but nothing in pg_wal"
             }
             Self::DiskFull => {
-                "Enlarge the file system, or remove other files from it, but nothing in pg_wal"
+                "Enlarge the file system, or remove other files from it, but nothing in pg_wal. For room to drop a table, run `gardenctl release-reserve`"
             }
         }
     }

@@ -105,7 +105,7 @@ impl Step {
                 joined(names, " and ")
             ),
             Action::FreeSpace(names) => format!(
-                "enlarge the full disk of {}, or remove other files from it, but nothing in pg_wal",
+                "enlarge the full disk of {}, or remove other files from it, but nothing in pg_wal; `gardenctl release-reserve` makes room to drop a table",
                 joined(names, " and ")
             ),
             Action::Restart(name) => format!(
