@@ -97,11 +97,13 @@ fn dynamic(record: &Record) -> Value {
         .iter()
         .map(|host| proxy::pooler(&host.address))
         .collect();
+    let reserved = proxy::reserved_connections(record.hosts.len());
     json!({
         "garden": {"backup": record.backup.0, "poolers": poolers},
         "postgresql": {
             "parameters": {
-                "max_connections": 200,
+                "max_connections": 175 + reserved,
+                "superuser_reserved_connections": reserved,
                 "max_worker_processes": 16,
                 // Each other host needs a slot and a sender, and a clone two more.
                 "max_wal_senders": 10.max(2 * record.hosts.len() + 2),
