@@ -13,7 +13,7 @@
 //! | `actions`, `keys` | single changes, through an agent or in etcd |
 //! | `backup` | requests for backups and trial restores, which the agents carry out |
 //! | [`proxy`] | HAProxy and PgBouncer on this host |
-//! | `setup` | hosts with systemd: `init`, `join`, `replace`, `add`, `install` and `make-certs` |
+//! | `setup` | hosts with systemd: `init`, `join`, `replace`, `add`, `retire`, `patch`, `install` and `make-certs` |
 //! | `roll`, `sites`, `procedure` | jobs with a plan: `roll`, `switchover-site`, `upgrade` and `restore` |
 //!
 //! Commands that show the state of the cluster work while either the agents or etcd are down. When an agent refuses a
@@ -43,6 +43,7 @@ mod sites;
 
 pub use output::{console, moment};
 pub use reports::timeline;
+pub use setup::outdated_units;
 
 /// The checks of `doctor`, as an agent runs them.
 pub mod unattended {
@@ -178,6 +179,7 @@ async fn run(cli: Cli) -> CtlResult<()> {
         return tokio::select! {
             ended = proxy::follow_members(args) => ended,
             never = setup::follow_cluster() => never,
+            never = setup::follow_patches() => never,
         };
     }
     let written = match &cli.command {
@@ -197,6 +199,7 @@ async fn run(cli: Cli) -> CtlResult<()> {
         Command::Join(args) => setup::join(args).await,
         Command::Replace(args) => setup::replace(args).await,
         Command::Add(args) => setup::add(args).await,
+        Command::Patch(args) => setup::patch(&cli.global, args).await,
         Command::Install(args) => setup::install(args),
         Command::MakeCerts(args) => setup::make_certs(args),
         _ => run_on_cluster(cli).await,
@@ -230,6 +233,7 @@ async fn run_on_cluster(cli: Cli) -> CtlResult<()> {
         Command::History(args) => show::history(session, args).await,
         Command::Version(args) => show::version(Some(session), args, &own_version()).await,
         Command::Forget(args) => forget::forget(session, args).await,
+        Command::Retire(args) => setup::retire(session, &args).await,
         Command::Remove(args) => remove::remove(session, args).await,
         Command::CopyKeys(args) => copy_keys::copy_keys(session, args).await,
         Command::UnappliedSettings => keys::unapplied::print(session),
@@ -246,6 +250,8 @@ async fn run_on_cluster(cli: Cli) -> CtlResult<()> {
         // `run` handles these commands, because they need no configuration.
         Command::Completion(_) | Command::Man(_) | Command::FollowMembers(_) => Ok(()),
         Command::Init(_) | Command::Join(_) | Command::Replace(_) | Command::Add(_) => Ok(()),
-        Command::CheckKept(_) | Command::Install(_) | Command::MakeCerts(_) => Ok(()),
+        Command::CheckKept(_) | Command::Install(_) | Command::Patch(_) | Command::MakeCerts(_) => {
+            Ok(())
+        }
     }
 }

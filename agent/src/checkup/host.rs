@@ -49,6 +49,7 @@ pub(crate) async fn examine(config: &AgentConfig, published: &Published) -> Host
         logins: logins.join_all().await,
         disks: disks.flatten(),
         archive_error,
+        outdated: garden_ctl::outdated_units(),
     }
 }
 

@@ -52,6 +52,8 @@ pub enum Key {
     Events(String),
     /// Not in Patroni: what `gardenctl replace` and `add` have changed. No rule reads it.
     Hosts,
+    /// Not in Patroni: the host whose turn it is in `gardenctl patch`. No rule reads it.
+    Patch,
 }
 
 impl fmt::Display for Key {
@@ -70,6 +72,7 @@ impl fmt::Display for Key {
             Self::Failsafe => f.write_str("failsafe"),
             Self::Record => f.write_str("record"),
             Self::Hosts => f.write_str("hosts"),
+            Self::Patch => f.write_str("patch"),
             Self::Hold => f.write_str("hold"),
             Self::Joined => f.write_str("joined"),
             Self::Forgotten => f.write_str("forgotten"),
@@ -109,6 +112,7 @@ impl Key {
             "failsafe" => Self::Failsafe,
             "record" => Self::Record,
             "hosts" => Self::Hosts,
+            "patch" => Self::Patch,
             "hold" => Self::Hold,
             "joined" => Self::Joined,
             "forgotten" => Self::Forgotten,
@@ -189,6 +193,7 @@ mod tests {
             Key::Failsafe,
             Key::Record,
             Key::Hosts,
+            Key::Patch,
             Key::Hold,
             Key::Joined,
             Key::Forgotten,

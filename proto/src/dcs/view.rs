@@ -261,7 +261,7 @@ impl ClusterView {
             }
             Key::Procedure => self.procedure = true,
             Key::Rehearsal | Key::Backup | Key::BackupToken | Key::Events(_) => {}
-            Key::Hosts => {}
+            Key::Hosts | Key::Patch => {}
             Key::Hold => self.hold = Some(HoldEntry::parse(value, entry.modified)?),
             Key::Fence(name) => {
                 self.fences

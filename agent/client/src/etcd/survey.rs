@@ -5,6 +5,7 @@ use super::endpoints::Endpoints;
 use super::error::Fault;
 use super::{EtcdClient, EtcdError};
 use etcd_client::{Client, GetOptions, ResponseHeader};
+use proto::ids::LeaseId;
 use proto::lease::ATTEMPT_LIMIT;
 use std::sync::Arc;
 use std::time::Duration;
@@ -129,6 +130,18 @@ impl EtcdClient {
             Ok(then < 1 || is_kept(endpoints, then, limit).await?)
         };
         kept.await.map_err(|fault| endpoints.error(limit, fault))
+    }
+
+    /// The time until this lease expires, in whole seconds. It grows when the lease is renewed.
+    ///
+    /// # Errors
+    /// No server answered within `limit`.
+    pub async fn lease_left(&self, id: LeaseId, limit: Duration) -> Result<Duration, EtcdError> {
+        let ask = |mut client: Client| async move { client.lease_time_to_live(id.0, None).await };
+        let asked = self.endpoints.repeat(limit, ATTEMPT_LIMIT, ask).await;
+        let (lease, _) = asked.map_err(|fault| self.endpoints.error(limit, fault))?;
+        // An expired lease has -1.
+        Ok(Duration::from_secs(lease.ttl().try_into().unwrap_or(0)))
     }
 
     /// The shortest lease that etcd grants: about one and a half times its election timeout, in whole seconds.

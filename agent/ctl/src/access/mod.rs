@@ -17,4 +17,5 @@ pub mod requester;
 pub mod requests;
 pub mod session;
 pub mod site_notes;
+pub mod turn;
 pub mod wait;

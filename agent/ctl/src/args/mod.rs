@@ -30,7 +30,7 @@ use std::path::PathBuf;
     version,
     arg_required_else_help = true,
     subcommand_required = true,
-    before_help = "If something is wrong: doctor, explain, list, events, timeline, lost\nFor maintenance: switchover, roll, edit-config, pause",
+    before_help = "If something is wrong: doctor, explain, list, events, timeline, lost\nFor maintenance: switchover, roll, patch, edit-config, pause",
     // As with patronictl, the last occurrence of an option wins: aliases and wrappers add options of their own.
     args_override_self = true,
     after_help = "Examples:\n  gardenctl -c /etc/garden-agent/patroni.yml list\n  gardenctl doctor\n  gardenctl switchover --help"
@@ -101,6 +101,9 @@ pub enum Command {
         after_help = "Examples:\n  gardenctl roll --dry-run\n  gardenctl roll demo --all --force"
     )]
     Roll(Roll),
+    /// Restart what updates have outdated on this host, or reboot it, when the other hosts can continue
+    #[command(after_help = "Examples:\n  gardenctl patch\n  gardenctl patch --reboot")]
+    Patch(Patch),
     /// Upgrade PostgreSQL to a new major version, with a way back
     #[command(after_help = "Example:\n  gardenctl upgrade --to 18 --check")]
     Upgrade(Upgrade),
@@ -172,6 +175,9 @@ pub enum Command {
         after_help = "Example:\n  gardenctl replace node1 --with node4=10.0.0.4 --ca-key garden/ca.key"
     )]
     Replace(Replace),
+    /// Remove a host that gets no successor from the cluster and from etcd. Run it on a remaining host
+    #[command(after_help = "Example:\n  gardenctl retire node3")]
+    Retire(Retire),
     /// Write the bundle of a further host. Run it on a host of the cluster
     #[command(after_help = "Example:\n  gardenctl add node4=10.0.0.4 --ca-key garden/ca.key")]
     Add(Add),

@@ -23,6 +23,7 @@ mod members;
 mod moving;
 mod notes;
 mod notifications;
+mod patch_day;
 mod poolers;
 mod preflight;
 mod records;
@@ -322,7 +323,12 @@ async fn examine_running(session: &Session, cluster: &Cluster) -> CtlResult<Diag
         backups,
     };
     patient.receipts = receipts(session, &patient).await;
-    Ok(patient.diagnosis())
+    let mut diagnosis = patient.diagnosis();
+    if matches!(diagnosis.sight, Sight::Whole | Sight::WithoutEtcd) {
+        let found = patch_day::findings(&patient, session.is_unattended());
+        diagnosis.findings.extend(found);
+    }
+    Ok(diagnosis)
 }
 
 /// Reads the journals only if a member has discarded WAL.

@@ -2,6 +2,7 @@
 
 use crate::access::cluster::Cluster;
 use crate::access::session::Session;
+use crate::access::turn::Turn;
 use crate::args::Forget;
 use crate::error::{CtlResult, declined, says};
 use crate::output::console::confirm;
@@ -39,7 +40,8 @@ pub async fn forget(session: &Session, args: Forget) -> CtlResult<()> {
     Ok(())
 }
 
-/// Removes a member from the cluster, from each HAProxy and from `garden.poolers`. Can be repeated.
+/// Removes a member from the cluster, from each HAProxy and from `garden.poolers`, and ends its turn on patch day.
+/// Can be repeated.
 pub async fn forget_member(mut cluster: Cluster, name: &MemberName) -> CtlResult<()> {
     for _ in 0..ATTEMPTS {
         let mut txn = match failsafe::forget_if_known(&cluster.view, name) {
@@ -48,7 +50,10 @@ pub async fn forget_member(mut cluster: Cluster, name: &MemberName) -> CtlResult
         };
         let pooler = own_host(&cluster, name);
         let pooler = pooler.and_then(|host| proxy::without_pooler(&cluster.view, &host));
-        for more in pooler.into_iter().chain([stamped(&cluster, name)]) {
+        let turn = Turn::read(&cluster).ok().flatten();
+        let turn = turn.filter(|turn| turn.member == *name);
+        let more = [pooler, turn.map(|turn| turn.release())];
+        for more in more.into_iter().flatten().chain([stamped(&cluster, name)]) {
             txn.when.extend(more.when);
             txn.then.extend(more.then);
         }

@@ -9,10 +9,13 @@
 pub mod command;
 mod invalid;
 mod plan;
+mod single;
 pub mod steps;
 pub(crate) mod successors;
 pub mod survey;
-mod wait;
+pub mod wait;
+
+pub use single::{drain, hand_over, refuse_last_stop};
 
 use crate::access::cluster::Cluster;
 use crate::access::session::Session;
@@ -57,6 +60,7 @@ pub async fn roll(session: &Session, args: Roll) -> CtlResult<()> {
     let mut run = steps::Run {
         session,
         args: &args,
+        command: "roll",
         health: Health::of(&cluster, limit),
         cluster,
     };
@@ -152,7 +156,7 @@ fn refuse_unknown(cluster: &Cluster, names: &[String]) -> CtlResult<()> {
 }
 
 /// Refuses a roll if the cluster has no members, is paused, or has a scheduled switchover.
-fn refuse_now(cluster: &Cluster) -> CtlResult<()> {
+pub fn refuse_now(cluster: &Cluster) -> CtlResult<()> {
     let scope = &cluster.scope;
     if cluster.members().next().is_none() {
         return says(

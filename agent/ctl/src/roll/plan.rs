@@ -32,6 +32,17 @@ pub struct Step {
     changes: String,
 }
 
+impl Step {
+    /// A switchover from this leader that is no part of a plan.
+    pub fn switchover(member: &MemberName) -> Self {
+        Self {
+            member: member.clone(),
+            way: Way::Switchover,
+            changes: String::new(),
+        }
+    }
+}
+
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (name, changes) = (&self.member, &self.changes);

@@ -36,6 +36,8 @@ pub struct Run<'r> {
     pub session: &'r Session,
     /// The command line.
     pub args: &'r Roll,
+    /// The command's name, for messages and the list of events.
+    pub command: &'static str,
     /// The health that the cluster must regain after each step.
     pub health: Health,
     /// The state after the last step.
@@ -91,7 +93,7 @@ impl Run<'_> {
         match record.filter(|_| now.leader() == before.leader()) {
             Some(record) => Ok((now, record)),
             None => says(
-                "the leader has changed during the roll",
+                format!("the leader has changed during the {}", self.command),
                 "`gardenctl timeline` shows why. Run the command again to get a new plan",
             ),
         }
@@ -109,10 +111,7 @@ impl Run<'_> {
             self.caught_up(cluster, name, |record| record.replay_lsn)
                 .await?;
         }
-        if !self.args.now {
-            self.shorten_recovery(cluster, name).await?;
-            self.wait_for_readers(name, record).await;
-        }
+        self.prepare_standby(cluster, name, record).await?;
         let work = async {
             // Check the cluster again: while clients were being drained, this standby may have been
             // promoted, or another standby may have failed.
@@ -130,6 +129,20 @@ impl Run<'_> {
         };
         self.drain(name, record, 0).await;
         result
+    }
+
+    /// Prepares the stop of a standby. It then fails `/replica` for a few seconds more.
+    pub async fn prepare_standby(
+        &self,
+        cluster: &Cluster,
+        name: &MemberName,
+        record: &MemberRecord,
+    ) -> CtlResult<()> {
+        if !self.args.now {
+            self.shorten_recovery(cluster, name).await?;
+            self.wait_for_readers(name, record).await;
+        }
+        Ok(())
     }
 
     /// A restarted standby replays the WAL since the leader's last checkpoint, so both write one while the standby
@@ -184,14 +197,7 @@ impl Run<'_> {
         let target = cluster
             .leader_member()
             .and_then(|(_, leader)| leader.xlog_location);
-        let behind = |now: &Cluster| {
-            let (_, record) = now.member(name.as_str())?;
-            // Do not wait for a standby that only reads the archive: it always lags by part of a
-            // WAL segment.
-            let streams = record.replication_state.as_deref() == Some("streaming");
-            (streams && position(record) < target)
-                .then(|| format!("{name} has not caught up with the leader"))
-        };
+        let behind = |now: &Cluster| wait::behind(now, name, target, position);
         self.health.reached_and(self.session, cluster, behind).await
     }
 
@@ -230,11 +236,15 @@ impl Run<'_> {
         let Successors { fit, harms, .. } = Successors::of(&now);
         if fit.is_empty() && !harms.is_empty() {
             return says(
-                format!("the roll stops before the switchover: {}", harms.join("; ")),
+                format!(
+                    "the {} stops before the switchover: {}",
+                    self.command,
+                    harms.join("; ")
+                ),
                 "correct that, or run the command again, which then restarts the leader in place",
             );
         }
-        let body = json!({ "leader": name, "wait": true, "by": requester(Some("roll")), "candidate": fit.first().filter(|_| !harms.is_empty()) });
+        let body = json!({ "leader": name, "wait": true, "by": requester(Some(self.command)), "candidate": fit.first().filter(|_| !harms.is_empty()) });
         self.request(cluster, (name, record), "switchover", body)
             .await?;
         self.restarted(cluster, name).await
@@ -289,7 +299,10 @@ impl Run<'_> {
             .filter(|_| text == "restart failed")
             .unwrap_or(&text);
         says(
-            format!("the {endpoint} of {name} has failed, so the roll stops: {why}"),
+            format!(
+                "the {endpoint} of {name} has failed, so the {} stops: {why}",
+                self.command
+            ),
             "correct the cause, wait until `gardenctl list` shows all members, and run the command again",
         )
     }

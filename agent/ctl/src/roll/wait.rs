@@ -11,6 +11,7 @@ use proto::core::judge::sites::Sites;
 use proto::core::reason::Cause;
 use proto::dcs::MemberRecord;
 use proto::ids::MemberName;
+use proto::wal::Lsn;
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
@@ -35,6 +36,25 @@ pub async fn read(session: &Session, cluster: &Cluster) -> CtlResult<Cluster> {
 /// A field of the member's status document. `None` for Patroni.
 pub fn status<'c>(cluster: &'c Cluster, name: &MemberName, key: &str) -> Option<&'c Value> {
     cluster.report(name)?.status(key)
+}
+
+/// What keeps the present members from being healthy.
+pub fn unhealthy(cluster: &Cluster) -> Option<String> {
+    Health::of(cluster, Duration::ZERO).missing(cluster)
+}
+
+/// Says so if a position of this standby has not reached `target`.
+pub fn behind(
+    cluster: &Cluster,
+    name: &MemberName,
+    target: Option<Lsn>,
+    position: fn(&MemberRecord) -> Option<Lsn>,
+) -> Option<String> {
+    let (_, record) = cluster.member(name.as_str())?;
+    // Do not wait for a standby that only reads the archive: it always lags by part of a WAL segment.
+    let streams = record.replication_state.as_deref() == Some("streaming");
+    (streams && position(record) < target)
+        .then(|| format!("{name} has not caught up with the leader"))
 }
 
 impl Health {

@@ -237,14 +237,29 @@ fn uninstall() -> CtlResult<()> {
     if systemd::is_in_use(FOLLOW_UNIT.name)? {
         systemd::systemctl(&["disable", "--now", FOLLOW_UNIT.name])?;
     }
-    for unit in [FOLLOW_UNIT, PGBOUNCER_UNIT, HAPROXY_UNIT, AGENT, ETCD] {
+    // The agent stops first, because it needs etcd and the proxies to hand over. The package owns its unit, so the
+    // drop-in shows whether `join` or `install` has set it up.
+    let drop_in = Path::new(UNITS).join(format!("{}.d/data-dir.conf", AGENT.name));
+    if files::exists(&drop_in)? {
+        if systemd::is_in_use(AGENT.name)? {
+            systemd::systemctl(&["disable", "--now", AGENT.name])?;
+            say!("==> stopped and disabled {}", AGENT.name);
+        }
+        files::remove(drop_in)?;
+    }
+    for unit in [AGENT, FOLLOW_UNIT, PGBOUNCER_UNIT, HAPROXY_UNIT, ETCD] {
         let file = Path::new(UNITS).join(unit.name);
         if files::exists(&file)? {
             systemd::systemctl(&["disable", "--now", unit.name])?;
-            files::remove(Path::new(UNITS).join(format!("{}.d/data-dir.conf", unit.name)))?;
             files::remove(file)?;
             say!("==> removed {}", unit.name);
         }
+    }
+    if systemd::runs(AGENT.name)? {
+        say!(
+            "==> {} keeps running, because neither `join` nor `install` has set it up",
+            AGENT.name
+        );
     }
     host::remove_programs()?;
     systemd::systemctl(&["daemon-reload"])

@@ -60,6 +60,8 @@ checks! {
     Wraparound = "wraparound",
     NextStart = "next start",
     Version = "PostgreSQL version",
+    Outdated = "outdated processes",
+    PatchDay = "patch day",
     EtcdAccess = "access to etcd",
     RestAccess = "access to the REST API",
     PostgresAccess = "access to PostgreSQL",

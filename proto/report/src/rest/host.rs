@@ -35,6 +35,17 @@ pub struct Disk {
     pub total: u64,
 }
 
+/// A systemd unit whose processes run a program or a library that was replaced.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Outdated {
+    /// The unit.
+    pub unit: String,
+    /// The replaced files.
+    pub files: Vec<String>,
+    /// For how many seconds the unit is known to be outdated.
+    pub seconds: u64,
+}
+
 /// What a member has found on its host.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -45,6 +56,8 @@ pub struct Host {
     pub disks: Option<Vec<Disk>>,
     /// What a failing `archive_command` has said, with secrets masked.
     pub archive_error: Option<String>,
+    /// The outdated units, or why they are unknown; `None` on a host without `garden-follow.service`.
+    pub outdated: Option<Result<Vec<Outdated>, String>>,
 }
 
 impl Host {

@@ -304,7 +304,7 @@ fn patch(agent: &mut Agent, suffix: &str, reader: &Reader) {
         }
         Key::Sync => view.sync = fresh.sync.clone(),
         Key::Procedure | Key::Rehearsal | Key::Backup | Key::BackupToken | Key::Events(_) => {}
-        Key::Hosts => {}
+        Key::Hosts | Key::Patch => {}
         Key::Joined => view.joined = fresh.joined.clone(),
         Key::Forgotten => view.forgotten = fresh.forgotten.clone(),
         Key::Hold => view.hold = fresh.hold.clone(),

@@ -1,4 +1,4 @@
-//! `replace` and `add`. They run on a host of the cluster, whose files show what the new host needs.
+//! `replace`, `add` and `retire`. They run on a host of the cluster, whose files show what the new host needs.
 //!
 //! The authority's key is only read, so it can come through a pipe. With it, the new host gets its certificates, and the
 //! others get theirs again with the new address: a client verifies the address of the HAProxy that it has come through.
@@ -12,10 +12,11 @@ use super::host::CONFIG;
 use super::{names, peers};
 use crate::access::cluster::{Cluster, ETCD_LIMIT};
 use crate::access::session::Session;
-use crate::args::{Add, Global, Group, NewBundle, Replace};
+use crate::args::{Add, Global, Group, NewBundle, Replace, Retire};
 use crate::error::{CtlResult, says};
 use crate::keys::forget::forget_member;
 use crate::{prose, say};
+use garden_client::etcd::membership::Peer;
 use model::Model;
 use plan::Plan;
 use proto::dcs::hosts::{Host, Hosts};
@@ -73,18 +74,8 @@ async fn change(lost: Option<&str>, new: &str, args: &NewBundle) -> CtlResult<()
     bundle.write(&path)?;
     say!("==> wrote {}", path.display());
     if let Some(lost) = &plan.lost {
-        // First, because only `/hosts` knows the address after the other two steps.
-        update(&cluster, |hosts| retire(hosts, lost, &plan.new)).await?;
-        forget_member(
-            cluster.read_again().await?,
-            &MemberName::new(lost.name.clone()),
-        )
-        .await?;
-        say!(
-            "==> removed {} from the cluster and from every HAProxy",
-            lost.name
-        );
-        remove_from_etcd(&cluster, &plan).await?;
+        let mark = |hosts: &mut Hosts| mark_replaced(hosts, lost, Some(&plan.new));
+        remove(&cluster, lost, plan.lost_peer.as_ref(), mark).await?;
     }
     hba::admit(&cluster, &model.me, &plan.new).await?;
     update(&cluster, |hosts| announce(hosts, &plan, &renewed)).await?;
@@ -99,12 +90,48 @@ async fn change(lost: Option<&str>, new: &str, args: &NewBundle) -> CtlResult<()
     Ok(())
 }
 
-fn retire(hosts: &mut Hosts, lost: &Host, new: &Host) {
-    if lost == new {
+/// Removes a host that has no successor from the cluster and from etcd.
+pub async fn retire(session: &Session, args: &Retire) -> CtlResult<()> {
+    let cluster = session.cluster_or(None, Group { group: None }).await?;
+    let (lost, peer, own_etcd) = plan::departure(session, &cluster, &args.member).await?;
+    let cluster = plan::until_expired(cluster, &lost).await?;
+    let mark = |hosts: &mut Hosts| {
+        mark_replaced(hosts, &lost, None);
+        hosts.own_etcd = own_etcd;
+    };
+    remove(&cluster, &lost, peer.as_ref(), mark).await?;
+    say!("Success: {} is retired", lost.name);
+    let voters = peers::voters(&cluster.etcd().peers(ETCD_LIMIT).await?).count();
+    if own_etcd && peers::lacks_one(voters) {
+        prose!(
+            "etcd now has {voters} member(s), and tolerates fewer failures than with one more. Run `gardenctl join \
+             --etcd` on a host that has none, or add a host."
+        );
+    }
+    Ok(())
+}
+
+/// Removes a host from the cluster, from the proxies and from etcd, after `mark` has recorded that in `/hosts`.
+async fn remove(
+    cluster: &Cluster,
+    lost: &Host,
+    peer: Option<&Peer>,
+    mark: impl Fn(&mut Hosts),
+) -> CtlResult<()> {
+    // First, because only `/hosts` knows the address after the other two steps.
+    update(cluster, mark).await?;
+    let name = MemberName::new(lost.name.clone());
+    forget_member(cluster.read_again().await?, &name).await?;
+    say!("==> removed {name} from the cluster and from every HAProxy");
+    remove_from_etcd(cluster, peer).await
+}
+
+fn mark_replaced(hosts: &mut Hosts, lost: &Host, new: Option<&Host>) {
+    if Some(lost) == new {
         return;
     }
     hosts.added.retain(|host| host != lost);
-    if lost.name != new.name {
+    if new.is_none_or(|new| lost.name != new.name) {
         hosts.certificates.remove(&lost.name);
     }
     if !hosts.replaced.contains(lost) {
@@ -149,8 +176,8 @@ async fn update(cluster: &Cluster, change: impl Fn(&mut Hosts)) -> CtlResult<()>
     }
 }
 
-async fn remove_from_etcd(cluster: &Cluster, plan: &Plan) -> CtlResult<()> {
-    let Some(lost) = &plan.lost_peer else {
+async fn remove_from_etcd(cluster: &Cluster, peer: Option<&Peer>) -> CtlResult<()> {
+    let Some(lost) = peer else {
         return Ok(());
     };
     let (etcd, began) = (cluster.etcd(), Instant::now());

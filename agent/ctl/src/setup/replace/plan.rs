@@ -15,6 +15,9 @@ use std::time::{Duration, Instant};
 /// How much longer than `ttl` the key of a lost member may stay. An election in etcd renews all leases.
 const EXPIRY_MARGIN: Duration = Duration::from_secs(30);
 
+/// So many renewals of a lease are the work of an agent, and not of elections in etcd.
+const RENEWALS_OF_AGENT: u32 = 3;
+
 /// The pause between two reads of the keys.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -71,13 +74,7 @@ impl Plan {
     ) -> CtlResult<Self> {
         let (recorded, mut remaining) = (hosts(cluster)?, members(cluster));
         let mut all = cluster.etcd().peers(ETCD_LIMIT).await?;
-        let own_etcd = recorded.own_etcd
-            || files::exists(ENV)?
-            || all.iter().any(|peer| {
-                remaining
-                    .iter()
-                    .any(|host| host.name == peer.name && peers::is_on(peer, host))
-            });
+        let own_etcd = has_own_etcd(&recorded, &remaining, &all)?;
         let lost = lost
             .map(|name| find(name, &remaining, &all, &recorded, cluster))
             .transpose()?;
@@ -104,6 +101,35 @@ impl Plan {
             own_etcd,
         })
     }
+}
+
+/// Checks that a host can leave without a successor. Returns it, its member of etcd, and whether etcd runs on the hosts.
+pub async fn departure(
+    session: &Session,
+    cluster: &Cluster,
+    name: &str,
+) -> CtlResult<(Host, Option<Peer>, bool)> {
+    let (recorded, members) = (hosts(cluster)?, members(cluster));
+    let all = cluster.etcd().peers(ETCD_LIMIT).await?;
+    let own_etcd = has_own_etcd(&recorded, &members, &all)?;
+    let lost = find(name, &members, &all, &recorded, cluster)?;
+    // A successor may have got the address of a host that was replaced earlier.
+    let is_reused = members
+        .iter()
+        .any(|it| it.address == lost.address && *it != lost);
+    let is_lost =
+        |peer: &&Peer| peer.name == lost.name || (peers::is_on(peer, &lost) && !is_reused);
+    let peer = all.iter().find(is_lost).filter(|_| own_etcd).cloned();
+    refuse_if_alive(session, cluster, &lost, peer.as_ref(), &all).await?;
+    Ok((lost, peer, own_etcd))
+}
+
+fn has_own_etcd(recorded: &Hosts, members: &[Host], all: &[Peer]) -> CtlResult<bool> {
+    let is_on_member = |peer: &Peer| {
+        let mut members = members.iter();
+        members.any(|host| host.name == peer.name && peers::is_on(peer, host))
+    };
+    Ok(recorded.own_etcd || files::exists(ENV)? || all.iter().any(is_on_member))
 }
 
 /// The host with this name, also if it has never joined or was partly removed.
@@ -175,15 +201,19 @@ async fn refuse_if_alive(
         }
     }
     match runs {
-        true => says(
-            format!("{name} is running"),
-            format!(
-                "nothing was changed. To retire it, switch over if it leads, and run \
-                 `systemctl disable --now garden-agent garden-etcd` on {name}"
-            ),
-        ),
+        true => is_running(format!("{name} is running"), name),
         false => Ok(()),
     }
+}
+
+fn is_running<T>(fact: String, name: &str) -> CtlResult<T> {
+    says(
+        fact,
+        format!(
+            "nothing was changed. To retire it, switch over if it leads, and run \
+             `systemctl disable --now garden-agent garden-etcd` on {name}"
+        ),
+    )
 }
 
 /// Waits until the lost member's key has expired, and another member leads.
@@ -193,9 +223,23 @@ pub async fn until_expired(mut cluster: Cluster, lost: &Host) -> CtlResult<Clust
     if cluster.member(name).is_some() {
         say!("Waiting until the key of {name} in etcd has expired");
     }
+    let (mut left, mut renewals) = (Duration::MAX, 0);
     loop {
+        // An agent whose address has changed responds to no request, but keeps its lease alive.
+        if let Some(entry) = cluster.view.members.get(&MemberName::from(name)) {
+            let now = cluster.etcd().lease_left(entry.lease, ETCD_LIMIT).await?;
+            renewals += u32::from(now > left);
+            left = now;
+            if renewals >= RENEWALS_OF_AGENT || began.elapsed() > limit {
+                let fact = format!(
+                    "the agent of {name} still runs: it does not respond at {}, but renews its key in etcd",
+                    lost.address
+                );
+                return is_running(fact, name);
+            }
+        }
         let why = match cluster.leader() {
-            _ if cluster.member(name).is_some() => format!("{name} still renews its key in etcd"),
+            _ if cluster.member(name).is_some() => format!("{name} still has its key in etcd"),
             Some(leader) if leader.as_str() != name => return Ok(cluster),
             _ => String::from("the cluster has no leader"),
         };
