@@ -245,6 +245,7 @@ async fn run_on_cluster(cli: Cli) -> CtlResult<()> {
         Command::Lost(args) => lost::lost(session, args).await,
         Command::Explain(args) => explain::explain(session, args).await,
         Command::Doctor(args) => doctor::doctor(session, args).await,
+        Command::ReleaseReserve(args) => actions::reserve::release_reserve(session, args).await,
         Command::NotifyTest(args) => actions::notify_test::notify_test(session, args).await,
         Command::Monitoring(args) => reports::monitoring::monitoring(session, args).await,
         // `run` handles these commands, because they need no configuration.

@@ -9,6 +9,7 @@ pub mod pause;
 pub mod preferred;
 pub mod reinit_wait;
 pub mod remove;
+pub mod reserve;
 pub mod restarts;
 mod routes;
 pub mod select;

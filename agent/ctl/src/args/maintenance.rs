@@ -50,3 +50,13 @@ pub struct AdoptUpgrade {
     #[command(flatten)]
     pub force: Force,
 }
+
+#[derive(Clone, Debug, Args)]
+pub struct ReleaseReserve {
+    /// Cluster. Default: scope in the configuration
+    pub cluster_name: Option<String>,
+    #[command(flatten)]
+    pub group: Group,
+    #[command(flatten)]
+    pub force: Force,
+}

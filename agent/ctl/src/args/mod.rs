@@ -243,6 +243,9 @@ pub enum Command {
         after_help = "Examples:\n  gardenctl doctor\n  gardenctl doctor --all\n  gardenctl doctor --commits"
     )]
     Doctor(Doctor),
+    /// Release the space that each member holds back, so that a table can be dropped from full disks
+    #[command(after_help = "Example:\n  gardenctl release-reserve")]
+    ReleaseReserve(ReleaseReserve),
     /// Make the members send a test message and a heartbeat to the receivers in garden.notify
     #[command(
         after_help = "Examples:\n  gardenctl notify-test\n  gardenctl notify-test demo node1"
