@@ -56,9 +56,13 @@ pub fn install(args: &Install) -> CtlResult<()> {
         units.push(AGENT.name);
     }
     let agent = host::local_config().map(|local| local.doc().clone().into());
-    let generated = wanted
-        .haproxy_for
-        .map(|hosts| host::haproxy_cfg(&hosts, None, agent.as_ref().ok()));
+    let generated = wanted.haproxy_for.map(|hosts| {
+        let config = host::haproxy_cfg(&hosts, None, agent.as_ref().ok())?;
+        match offers_pooled_port()? {
+            true => crate::proxy::with_pooled_port(&config).or_else(|why| says(why, "")),
+            false => Ok(config),
+        }
+    });
     if let Some(config) = generated.transpose()?.or(wanted.haproxy) {
         report(HAPROXY_CFG, host::put_haproxy(&config)?);
         units.push(HAPROXY_UNIT.name);
@@ -76,6 +80,19 @@ pub fn install(args: &Install) -> CtlResult<()> {
         );
     }
     Ok(())
+}
+
+/// Whether a new HAProxy gets port 6432. A member's host leaves that port to a PgBouncer of its own.
+fn offers_pooled_port() -> CtlResult<bool> {
+    if files::exists(host::CONFIG)? || files::exists(HAPROXY_CFG)? {
+        return Ok(false);
+    }
+    let bound = std::net::TcpListener::bind(("0.0.0.0", 6432));
+    let is_taken = bound.is_err_and(|err| err.kind() == std::io::ErrorKind::AddrInUse);
+    if is_taken {
+        say!("==> port 6432 is in use, so HAProxy does not lead to the members' PgBouncers");
+    }
+    Ok(!is_taken)
 }
 
 fn report(file: &str, is_new: bool) {
