@@ -28,6 +28,7 @@ cp -a %{tree}/. %{buildroot}
 %defattr(-,root,root)
 %dir /etc/garden-agent
 %dir /usr/share/doc/garden-agent
+%config(noreplace) /etc/needrestart/conf.d/garden-agent.conf
 /usr/bin/*
 /usr/lib/debug/usr/bin/*
 /usr/lib/garden-agent

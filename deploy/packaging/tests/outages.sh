@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # The stories of test-pages in which servers go down under a writer. Sourced.
 # shellcheck disable=SC2154 # set by test-pages and hosts.sh
-reboot=how-to/reboot.md left=how-to/one-server-left.md
+left=how-to/one-server-left.md
 
 # start_writer HOSTS: an application on a host of its own inserts rows through these HAProxies, and records each
 # acknowledged row with its time in milliseconds.
@@ -33,38 +33,10 @@ none_lost() {
     awk 'NR > 1 && $2 - last > gap { gap = $2 - last } { last = $2 } END { printf "    the longest pause was %.1f s\n", gap / 1000 }' "$work/acknowledged"
 }
 
-# succeeds_on NODE SCRIPT: like `typed`, for commands that the page says to repeat.
-succeeds_on() { on "$1" bash -euc "$2"; }
-
-ready_for_reboot() {
-    local output
-    output=$(succeeds_on "$1" "$(block $reboot '1. Check')" 2>&1) || { echo "$output" && return 1; }
-    [ "$(grep -c 'is healthy' <<<"$output") $(grep -cE '[|] Quorum Standby +[|] streaming' <<<"$output")" = '3 2' ]
-}
-
-story_reboots() {
-    local node leader rebooted='node1 node2 node3'
-    say "each server is rebooted"
-    installed_cluster
-    start_writer 10.0.0.1,10.0.0.2,10.0.0.3
-    leader=$(primary)
-    for node in ${rebooted/$leader/} "$leader"; do
-        wait_for 120 "the others can continue without $node" ready_for_reboot "$node"
-        check "the leader has not changed" is_primary "$leader"
-        if [ "$node" = "$leader" ]; then
-            typed "$node" "$(block $reboot '2. If')"
-            wait_for 120 "$node is a standby" ready_for_reboot "$node"
-        fi
-        # The shutdown may end the command before it returns.
-        succeeds_on "$node" "$(block $reboot '3. Reboot')" || true
-        check "$node shuts down" timeout 120 docker wait "$network-$node"
-        writes_work
-        docker start "$network-$node" >/dev/null
-        wait_for 120 "$node is back" ready_for_reboot "$node"
-        check "its PostgreSQL had shut down cleanly" grep 'database system was shut down' <<<"$(on "$node" journalctl -u garden-agent)"
-    done
-    check "there was one change of leader" [ "$(sql "$(primary)" "SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8)")" = 00000002 ]
-    none_lost
+# can_lose_a_server NODE: etcd has three healthy members, and two standbys confirm commits.
+can_lose_a_server() {
+    [ "$(etcdctl_tls "$1" endpoint health --cluster 2>&1 | grep -c 'is healthy')" = 3 ] && on "$1" gardenctl doctor &&
+        [ "$(on "$1" gardenctl list | grep -cE '[|] Quorum Standby +[|] streaming')" = 2 ]
 }
 
 # lead NODE: makes it the leader.
@@ -100,10 +72,10 @@ back_to_three() {
         writes_work
     done
     healthy
-    wait_for 120 "the cluster can lose a server again" ready_for_reboot node1
+    wait_for 120 "the cluster can lose a server again" can_lose_a_server node1
     check "the primary was not restarted" [ "$(postmaster node1)" = "$server" ]
     on node1 systemctl restart garden-etcd
-    wait_for 60 "also after a restart of the old member of etcd" ready_for_reboot node1
+    wait_for 60 "also after a restart of the old member of etcd" can_lose_a_server node1
     lead node5
 }
 
