@@ -32,7 +32,7 @@ const DPKG_LOCK: &str = "/var/lib/dpkg/lock-frontend";
 pub fn holder(turn: Option<&Turn>, me: &MemberName) -> CtlResult<Holder> {
     Ok(match turn {
         None => Holder::None,
-        Some(turn) if turn.member != *me => Holder::Other(turn.describe()),
+        Some(turn) if turn.member != *me || !turn.is_of_patch() => Holder::Other(turn.describe()),
         Some(_) if files::exists(SAME_BOOT)? => Holder::Me,
         Some(_) => Holder::MeBeforeBoot,
     })

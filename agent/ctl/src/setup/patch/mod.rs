@@ -267,7 +267,9 @@ impl Day<'_> {
             };
             self.is_drained = false;
             if began.elapsed().as_secs() >= self.args.timeout {
-                let advice = match turn.filter(|turn| turn.member != self.patcher.me) {
+                let advice = match turn
+                    .filter(|turn| turn.member != self.patcher.me || !turn.is_of_patch())
+                {
                     Some(turn) => format!("this host has not begun. {}", turn.advice()),
                     None => String::from("`gardenctl doctor` shows more. Then repeat the command"),
                 };

@@ -56,7 +56,7 @@ pub fn read() -> CtlResult<Vec<Unit>> {
     let mut units: Vec<Unit> = shown.split("\n\n").map(parse).collect();
     for process in files::entries("/proc")? {
         let name = process.file_name().and_then(|name| name.to_str());
-        let Some(pid) = name.and_then(|name| name.parse().ok()) else {
+        let Some(pid) = name.and_then(|name| name.parse::<i32>().ok()) else {
             continue;
         };
         let groups = of_process(&process, "cgroup")?;
