@@ -85,10 +85,11 @@ fn log(kind: HandoverKind, body: &Map<String, Value>) {
         Some(other) => printable(&other.to_string()),
     };
     tracing::info!(
-        "received {} request with leader={} candidate={} scheduled_at={}",
+        "received {} request with leader={} candidate={} site={} scheduled_at={}",
         kind.name(),
         shown("leader"),
         shown("candidate"),
+        shown("site"),
         shown("scheduled_at")
     );
 }

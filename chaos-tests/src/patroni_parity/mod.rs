@@ -238,8 +238,8 @@ fn prepare(binaries: Binaries, ports: Ports) -> Result<Cluster> {
         .prefix("garden-beside-");
     let builder = builder.configure(|settings| {
         settings.synchronous_mode = Value::Bool(false);
-        // This is Patroni's default.
-        settings.dynamic = json!({"failsafe_mode": false});
+        // Patroni behaves like this by default. A new cluster of ours would add `auto_reinit` to its configuration.
+        settings.dynamic = json!({"failsafe_mode": false, "garden": {"auto_reinit": false}});
         settings.local = json!({
             "restapi": {
                 "authentication": {"username": REST_USER, "password": REST_PASSWORD},

@@ -1,7 +1,7 @@
 //! People and scripts search the log for some of Patroni's sentences. Running agents must write them word for word.
 
-use anyhow::Context;
-use chaos_tests::steps::{BOOTSTRAP_LIMIT, REST};
+use anyhow::{Context, ensure};
+use chaos_tests::steps::{self, BOOTSTRAP_LIMIT, REST};
 use chaos_tests::{Builder, Fault, cluster_test, wait};
 use serde_json::json;
 
@@ -71,5 +71,40 @@ fn agents_log_the_sentences_that_scripts_search_for() {
         new.logs("Error communicating with DCS").await?;
         new.logs("demoted self because DCS is not accessible and I was a leader")
             .await
+    });
+}
+
+#[test]
+fn agents_log_the_texts_of_patroni_5_and_progress_on_request() {
+    cluster_test("log_progress", async {
+        let local = json!({"postgresql": {"basebackup": ["progress"], "rewind": ["progress"]}});
+        let builder = Builder::from_environment()?.quick().etcds(1);
+        let builder = builder.configure(|settings| settings.local = local);
+        let cluster = builder.start().await?;
+        let before = cluster.settle(BOOTSTRAP_LIMIT).await?;
+        let old = cluster.member(before.leader)?;
+        let standby = cluster.member(*before.replicas.first().context("a standby")?)?;
+        standby.logs("pg_basebackup done").await?;
+        let cloned = standby.log_since(0);
+        ensure!(cloned.contains("kB (100%), 1/1 tablespace"), "{cloned}");
+        old.logs("INFO: Assigning synchronous_standby_names to ")
+            .await?;
+
+        let request = json!({"leader": old.name, "site": "nowhere"});
+        old.ask("POST", "/switchover", Some(&request)).await?;
+        old.logs("candidate=None site=nowhere scheduled_at=None")
+            .await?;
+
+        steps::diverge(&cluster, before.leader).await?;
+        Fault::LoseNode(before.leader).inject(&cluster)?;
+        wait::until("a new leader", BOOTSTRAP_LIMIT, || async {
+            let logs = cluster.members().iter().map(|member| member.log_since(0));
+            let mut promoted = logs.filter(|log| log.contains("promoted self to leader"));
+            promoted.next().map(drop).ok_or("no promotion".to_owned())
+        })
+        .await?;
+        old.start()?;
+        old.logs("pg_rewind: pg_rewind: servers diverged").await?;
+        old.logs("kB (100%) copied").await
     });
 }

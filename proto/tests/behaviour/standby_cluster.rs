@@ -123,3 +123,18 @@ fn in_pause_only_the_member_that_follows_the_source_takes_the_lock_again() {
         assert_ne!(scene.job().0, "race-claim", "{index}");
     }
 }
+
+/// A scheduled switchover is never carried out in pause, so waiting for it would leave the cluster without a leader.
+#[test]
+fn in_pause_a_scheduled_switchover_does_not_keep_the_standby_leader_from_the_lock() {
+    for (scheduled_at, claims) in [
+        (Some("2099-01-01T00:00:00+00:00"), true),
+        (Some("2001-01-01T00:00:00+00:00"), true),
+        (None, false),
+    ] {
+        let request = json!({"leader": "node1", "member": "node2", "scheduled_at": scheduled_at});
+        let scene = paused_without_leader("node1", json!({}));
+        let rule = scene.key("failover", Some(&request.to_string())).job().0;
+        assert_eq!(rule == "race-claim", claims, "{scheduled_at:?}: {rule}");
+    }
+}

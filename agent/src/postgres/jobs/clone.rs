@@ -405,7 +405,8 @@ async fn basebackup(
             .envs(connect::environment(config, Role::Replication))
             .env("LC_ALL", "C")
             .measured(&job.ctx().progress)
-            .told();
+            .told()
+            .told_on_request(&config.basebackup_options);
         let what = LeftoverKind::Partial.text("by pg_basebackup");
         let done =
             mark::during_program(&config.data_dir, &what, job.tool(tool.dies_with_us())).await?;

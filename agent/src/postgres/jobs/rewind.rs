@@ -233,6 +233,7 @@ async fn rewind(
     .env("PGOPTIONS", "-c statement_timeout=0")
     .env("LC_ALL", "C")
     .measured(&job.ctx().progress)
+    .told_on_request(&pg.rewind_options)
     .hiding(archive.as_deref().unwrap_or_default())
     .dies_with_us();
     let dir = pg.data_dir.clone();

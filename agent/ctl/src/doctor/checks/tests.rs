@@ -20,6 +20,11 @@ const MEMBERS: [&str; 3] = ["a", "b", "c"];
 
 /// `a` leads, and both standbys could take over.
 fn cluster() -> Cluster {
+    cluster_with([])
+}
+
+/// [`cluster`], with other values of these keys.
+fn cluster_with<const N: usize>(changed: [(&str, Value); N]) -> Cluster {
     let member = |role| {
         json!({"state": "running", "role": role, "timeline": 1, "xlog_location": 9, "replication_state": "streaming",
             "garden": {"protocol": 1, "record": true, "fence": true, "damage": true}})
@@ -47,6 +52,7 @@ fn cluster() -> Cluster {
     let text = |value: Value| value.as_str().map_or(value.to_string(), str::to_owned);
     let texts = keys
         .into_iter()
+        .chain(changed)
         .map(|(key, value)| (key.into(), text(value).into()));
     let config = EtcdConfig {
         endpoints: vec!["http://127.0.0.1:1".into()],
@@ -302,5 +308,49 @@ async fn without_keys_nothing_is_said_about_them() {
     let findings = super::all(&patient(&cluster));
     for check in [Check::Identifier, Check::Dynamic, Check::Commits] {
         assert_eq!(levels(&findings, check), [Level::Unchecked], "{check:?}");
+    }
+}
+
+/// `a` and `b` share a site, and can acknowledge a commit without `c`, which runs this version of Patroni.
+fn about_sites(mode: &str, setting: &str, version: &str) -> Vec<Finding> {
+    let member = |role, site, version| json!({"state": "running", "role": role, "api_url": "http://host/patroni", "site": site, "version": version});
+    let config = json!({"synchronous_mode": mode, "synchronous_cross_site": setting, "postgresql": {"use_pg_rewind": true}});
+    let cluster = cluster_with([
+        ("config", config),
+        ("sync", json!({"leader": "a", "sync_standby": "b"})),
+        ("members/a", member("primary", "east", "5.0.0")),
+        ("members/b", member("replica", "east", "5.0.0")),
+        ("members/c", member("replica", "west", version)),
+    ]);
+    let mut findings = super::all(&patient(&cluster));
+    findings.retain(|finding| finding.check == Check::Sites);
+    findings
+}
+
+#[tokio::test]
+async fn commits_in_one_site_are_a_finding_unless_the_owner_has_chosen_them() {
+    const CHOSEN: (Level, &str) = (Level::Ok, "as synchronous_cross_site allows");
+    const LACKS: (Level, &str) = (Level::Warn, "Bring back a standby in another site");
+    for (mode, setting, version, (level, text)) in [
+        ("on", "prefer_local", "5.0.0", CHOSEN),
+        ("quorum", "prefer_local", "5.0.0", CHOSEN),
+        ("on", "local_only", "5.0.0", CHOSEN),
+        ("quorum", "balanced", "5.0.0", CHOSEN),
+        ("on", "balanced", "5.0.0", LACKS),
+        ("on", "prefer_remote", "5.0.0", LACKS),
+        ("on", "any", "4.1.5", (Level::Warn, "=prefer_remote")),
+        (
+            "on",
+            "local_only",
+            "4.1.5",
+            (Level::Warn, "c runs Patroni 4"),
+        ),
+    ] {
+        let findings = about_sites(mode, setting, version);
+        let fits = |one: &Finding| one.level == level && format!("{one:?}").contains(text);
+        assert!(
+            matches!(findings.as_slice(), [only] if fits(only)),
+            "{mode}, {setting}, {version}: {findings:#?}"
+        );
     }
 }

@@ -54,6 +54,8 @@ pub struct Tool {
     pub dies_with_us: bool,
     /// Log the program's output line by line ([`Tool::told`]).
     pub told: bool,
+    /// Log the progress lines, too ([`Tool::told_on_request`]).
+    pub progress_told: bool,
     /// Receives the program's progress lines ([`Tool::measured`]).
     pub meter: Option<Meter>,
     /// Passwords to mask in the program's output.
@@ -104,6 +106,14 @@ impl Tool {
     #[must_use]
     pub fn told(mut self) -> Self {
         self.told = true;
+        self
+    }
+
+    /// Logs all output as it comes, including the progress lines, if the owner's `options` for the program ask for them.
+    #[must_use]
+    pub fn told_on_request(mut self, options: &[String]) -> Self {
+        self.progress_told = options.iter().any(|option| option == "--progress");
+        self.told |= self.progress_told;
         self
     }
 
@@ -288,6 +298,7 @@ pub async fn run_or_kill(tool: Tool, kill: &CancellationToken) -> Result<Output,
     let teller = tool.told.then(|| Teller {
         program: program.clone(),
         hidden: tool.hidden.clone(),
+        with_progress: tool.progress_told,
     });
     let work = group.capture(teller.as_ref(), tool.meter.as_ref(), kill);
     let ended = match tool.limit {
@@ -417,10 +428,10 @@ async fn tail<R: AsyncRead + Unpin>(
             unsifted.extend_from_slice(read);
             meter.sift(&mut unsifted)
         });
-        let read = sifted.as_deref().unwrap_or(read);
-        kept.extend_from_slice(read);
+        let others = sifted.as_deref().unwrap_or(read);
+        kept.extend_from_slice(others);
         if let Some(teller) = teller {
-            open.extend_from_slice(read);
+            open.extend_from_slice(if teller.with_progress { read } else { others });
             teller.tell(&mut open);
         }
         if kept.len() > 2 * OUTPUT_LIMIT {

@@ -6,6 +6,8 @@ use garden_config::secret::Secret;
 pub(super) struct Teller {
     pub program: String,
     pub hidden: Vec<Secret>,
+    /// Whether the lines that a meter takes are logged, too.
+    pub with_progress: bool,
 }
 
 impl Teller {

@@ -106,10 +106,9 @@ fn log_changes(cx: &mut Context, sample: &SqlSample) {
                     If a checkpoint is running, they may wait until it ends";
         cx.log(LogLevel::Warning, text);
     } else if !names.is_empty() {
-        cx.log(
-            LogLevel::Info,
-            format!("commits wait for these synchronous standbys: {names}"),
-        );
+        // Scripts search for Patroni's words.
+        let text = format!("Assigning synchronous_standby_names to {names}");
+        cx.log(LogLevel::Info, text);
     }
 }
 

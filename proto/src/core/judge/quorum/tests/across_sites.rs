@@ -239,3 +239,40 @@ fn patroni_applies_the_setting_since_version_5() {
     };
     assert!(applies("5.0.0") && applies("10.1") && !applies("4.1.6") && !applies("x"));
 }
+
+/// For this time, the standby stays connected and confirms nothing.
+fn stall(w: &mut World, name: &str, time: Duration) {
+    let (stuck, end) = (w.sender(name).flush_lsn, w.now + time);
+    while w.now < end {
+        w.flow();
+        w.sender(name).flush_lsn = stuck;
+        let step = w.step();
+        w.apply(&step);
+        w.pass(Duration::from_millis(100));
+    }
+}
+
+/// Guarantee L13: a standby that is never chosen is no reason to give a stalled one up before `ttl`.
+#[test]
+fn a_stalled_standby_gives_way_after_patience_only_to_one_that_the_setting_may_choose() {
+    for (setting, has_site, after_patience, after_ttl) in [
+        ("prefer_local", true, "x", "x"),
+        ("prefer_local", false, "a", ""),
+        ("local_only", true, "a", ""),
+    ] {
+        for mut w in both(setting, false) {
+            w.lose("y");
+            if !has_site {
+                without_site(&mut w, "x");
+            }
+            w.run();
+            let (patience, ttl) = (w.config.native.patience.duration(), w.config.timing.ttl());
+            for (time, expected) in [(2 * patience, after_patience), (2 * ttl, after_ttl)] {
+                stall(&mut w, "a", time);
+                let row = format!("{setting}, {has_site}, {time:?}");
+                assert_eq!(w.view.sync.standbys.concat(), expected, "{row}");
+                assert_eq!(w.written.is_empty(), expected.is_empty(), "{row}");
+            }
+        }
+    }
+}

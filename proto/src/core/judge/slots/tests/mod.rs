@@ -423,3 +423,26 @@ fn slots_of_vanished_members_are_retained_for_a_while() {
     node.config.member_slots_ttl = Duration::ZERO;
     assert_eq!(ask(&node, 1901), "");
 }
+
+#[test]
+fn the_synchronous_standby_may_restart_only_beside_one_that_the_setting_may_choose() {
+    for (setting, site, expected) in [
+        ("prefer_local", Some("west"), Absence::Replaceable),
+        ("prefer_local", None, Absence::Harmful),
+        ("prefer_remote", None, Absence::Replaceable),
+        ("local_only", Some("west"), Absence::Harmful),
+        ("local_only", Some("east"), Absence::Replaceable),
+    ] {
+        let mut node = node("pg2");
+        node.configure(json!({"synchronous_mode": true, "synchronous_cross_site": setting}));
+        node.view.sync.leader = Some("pg1".into());
+        node.view.sync.standbys = vec!["pg2".into()];
+        for (name, site) in [("pg1", Some("east")), ("pg2", Some("east")), ("pg3", site)] {
+            let record =
+                json!({"api_url": "http://host/patroni", "state": "streaming", "site": site});
+            let entry = node.view.members.get_mut(&MemberName::from(name)).unwrap();
+            entry.record = MemberRecord::parse(&record.to_string()).unwrap();
+        }
+        assert_eq!(node.ask(absence), expected, "{setting}, {site:?}");
+    }
+}
