@@ -200,7 +200,8 @@ async fn run(cli: Cli) -> CtlResult<()> {
         Command::Replace(args) => setup::replace(args).await,
         Command::Add(args) => setup::add(args).await,
         Command::Patch(args) => setup::patch(&cli.global, args).await,
-        Command::Install(args) => setup::install(args),
+        Command::Install(args) => setup::install(args).await,
+        Command::Rotate(args) => setup::rotate(args).await,
         Command::MakeCerts(args) => setup::make_certs(args),
         _ => run_on_cluster(cli).await,
     }
@@ -251,8 +252,10 @@ async fn run_on_cluster(cli: Cli) -> CtlResult<()> {
         // `run` handles these commands, because they need no configuration.
         Command::Completion(_) | Command::Man(_) | Command::FollowMembers(_) => Ok(()),
         Command::Init(_) | Command::Join(_) | Command::Replace(_) | Command::Add(_) => Ok(()),
-        Command::CheckKept(_) | Command::Install(_) | Command::Patch(_) | Command::MakeCerts(_) => {
-            Ok(())
-        }
+        Command::CheckKept(_)
+        | Command::Install(_)
+        | Command::Rotate(_)
+        | Command::Patch(_)
+        | Command::MakeCerts(_) => Ok(()),
     }
 }

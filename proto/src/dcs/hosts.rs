@@ -71,8 +71,6 @@ pub struct Rotation {
     pub finished: BTreeSet<String>,
     /// Every host has finished.
     pub is_complete: bool,
-    /// The only host that may restart its member of etcd.
-    pub restarting: Option<String>,
 }
 
 impl Hosts {

@@ -56,17 +56,30 @@ impl Turn {
         Txn::when(vec![unchanged], vec![Op::Delete(Key::Patch)])
     }
 
+    /// Whether `patch` has taken the turn. The steps of `rotate` take it, too, and name no units.
+    pub fn is_of_patch(&self) -> bool {
+        !self.units.is_empty()
+    }
+
     /// Says whose turn it is.
     pub fn describe(&self) -> String {
         let (member, since) = (&self.member, utc(self.since));
-        format!("{member} has been patching since {since}")
+        match self.is_of_patch() {
+            true => format!("{member} has been patching since {since}"),
+            false => format!("{member} has been replacing its secrets since {since}"),
+        }
     }
 
     /// Says how a turn ends whose command was interrupted.
     pub fn advice(&self) -> String {
         let member = &self.member;
+        let command = if self.is_of_patch() {
+            "patch"
+        } else {
+            "rotate"
+        };
         format!(
-            "If no command runs there, repeat `gardenctl patch` on {member}, or end its turn with `gardenctl patch --release {member}`"
+            "If no command runs there, repeat `gardenctl {command}` on {member}, or end its turn with `gardenctl patch --release {member}`"
         )
     }
 }

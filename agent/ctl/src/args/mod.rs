@@ -6,6 +6,7 @@ mod maintenance;
 mod monitoring;
 mod patch;
 mod procedures;
+mod rotate;
 mod setup;
 mod sites;
 mod values;
@@ -16,6 +17,7 @@ pub use maintenance::*;
 pub use monitoring::*;
 pub use patch::*;
 pub use procedures::*;
+pub use rotate::*;
 pub use setup::*;
 pub use sites::*;
 
@@ -181,6 +183,11 @@ pub enum Command {
     /// Write the bundle of a further host. Run it on a host of the cluster
     #[command(after_help = "Example:\n  gardenctl add node4=10.0.0.4 --ca-key garden/ca.key")]
     Add(Add),
+    /// Replace the passwords, the certificate authority or the passphrase of the backups, in five steps
+    #[command(
+        after_help = "Example:\n  gardenctl rotate begin garden node1=10.0.0.1,node2=10.0.0.2,node3=10.0.0.3 --passwords --authority"
+    )]
+    Rotate(Rotate),
     /// Set up single services on this host, with files of your own
     #[command(
         after_help = "Example:\n  gardenctl install --now --haproxy-for node1=10.0.0.1,node2=10.0.0.2,node3=10.0.0.3"

@@ -22,7 +22,7 @@ pub fn findings(patient: &Patient<'_>, is_unattended: bool) -> Vec<Finding> {
         Ok(None) => {}
         Ok(Some(turn)) => {
             let text = format!(
-                "{}, so no other host can. {}",
+                "{}, so the other hosts wait. {}",
                 turn.describe(),
                 turn.advice()
             );

@@ -72,7 +72,7 @@ fn unusable(err: impl std::fmt::Display) -> CtlError {
 }
 
 /// What the commands need to know about a certificate.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Certificate {
     der: Vec<u8>,
     /// The subject's public key, in DER form.
@@ -86,6 +86,18 @@ impl Certificate {
     /// Parses the first certificate of a PEM text.
     pub fn from_pem(text: &str) -> CtlResult<Self> {
         Self::from_der(&CertificateDer::from_pem_slice(text.as_bytes()).map_err(unusable)?)
+    }
+
+    /// Parses all certificates of a PEM text.
+    pub fn all_from_pem(text: &str) -> CtlResult<Vec<Self>> {
+        let all = CertificateDer::pem_slice_iter(text.as_bytes());
+        all.map(|der| Self::from_der(&der.map_err(unusable)?))
+            .collect()
+    }
+
+    /// Whether its end has passed.
+    pub fn has_expired(&self) -> bool {
+        self.expires < SystemTime::now()
     }
 
     /// Parses the DER form.

@@ -2,7 +2,10 @@
 
 use crate::error::{CtlError, CtlResult, says};
 use crate::say;
+use nix::errno::Errno;
+use nix::libc;
 use nix::unistd::{Group, User};
+use std::ffi::CString;
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
@@ -155,6 +158,27 @@ pub fn rename(from: &Path, to: &Path) -> CtlResult<()> {
     fs::rename(from, to)
         .and_then(|()| File::open(dir.unwrap_or(Path::new(".")))?.sync_all())
         .map_err(failed("write", to))
+}
+
+/// Exchanges two entries of one directory, atomically and durably.
+pub fn exchange(one: &Path, other: &Path) -> CtlResult<()> {
+    let exchanged = (|| {
+        let name = |path: &Path| CString::new(path.as_os_str().as_encoded_bytes());
+        let (from, to, here) = (name(one)?, name(other)?, libc::AT_FDCWD);
+        // SAFETY: both pointers lead to strings that end with a zero and outlive the call. musl has no wrapper for it.
+        Errno::result(unsafe {
+            libc::syscall(
+                libc::SYS_renameat2,
+                here,
+                from.as_ptr(),
+                here,
+                to.as_ptr(),
+                libc::RENAME_EXCHANGE,
+            )
+        })?;
+        File::open(other.parent().unwrap_or(Path::new("/")))?.sync_all()
+    })();
+    exchanged.map_err(failed("replace", other))
 }
 
 /// Replaces a file. A running program keeps the former one.

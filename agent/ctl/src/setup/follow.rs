@@ -1,20 +1,19 @@
-//! The step of `follow-members` that carries out `/hosts` on this host: a renewed certificate, and etcd's addresses.
+//! The step of `follow-members` that carries out `/hosts` on this host: a renewed certificate, etcd's addresses,
+//! and the switch to new secrets.
 //!
 //! The worst case of a wrong `/hosts` is small: a certificate is taken only if the cluster's authority has signed it for
 //! this host's key, with more names than before.
 
 use super::authority::Certificate;
 use super::files::{self, Access};
-use super::host::systemd::{self, AGENT};
 use super::host::{self, AUTHORITY, CONFIG, SERVER_CERTIFICATE};
-use super::peers;
+use super::{peers, renewal, roster, rotate};
+use crate::access::cluster::Cluster;
 use crate::error::{CtlResult, chain, says};
-use crate::proxy::PGBOUNCER_UNIT;
 use crate::say;
 use garden_client::etcd::EtcdClient;
 use garden_config::{EtcdConfig, yaml};
 use proto::dcs::Keyspace;
-use proto::dcs::hosts::Hosts;
 use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Duration;
@@ -22,52 +21,50 @@ use std::time::Duration;
 /// The pause between two reads of etcd.
 const EVERY: Duration = Duration::from_secs(5);
 
+/// The same while this host waits to switch its secrets, which all hosts should do together.
+const EVERY_IN_ROTATION: Duration = Duration::from_secs(1);
+
 /// Timeout of one read.
 const READ_LIMIT: Duration = Duration::from_secs(5);
-
-/// Exists from before a certificate is replaced until the services have loaded it.
-const RELOAD_PENDING: &str = "/etc/garden-agent/certs/reload-pending";
 
 /// Runs until the process is stopped. It has a loop of its own, so that a slow etcd does not delay HAProxy.
 pub async fn follow_cluster() -> ! {
     let mut known = None;
     loop {
-        let problem = round().await.err().map(|err| chain(&err));
+        let mut pause = EVERY;
+        let problem = round(&mut pause).await.err().map(|err| chain(&err));
         match &problem {
             _ if problem == known => {}
-            Some(why) => say!("Problem: certificates and etcd3.hosts are not kept current: {why}"),
-            None => say!("Resolved: certificates and etcd3.hosts are kept current again"),
+            Some(why) => say!("Problem: secrets and etcd3.hosts are not kept current: {why}"),
+            None => say!("Resolved: secrets and etcd3.hosts are kept current again"),
         }
         known = problem;
-        tokio::time::sleep(EVERY).await;
+        tokio::time::sleep(pause).await;
     }
 }
 
-async fn round() -> CtlResult<()> {
+async fn round(pause: &mut Duration) -> CtlResult<()> {
     if !files::exists(CONFIG)? {
         return Ok(());
     }
     let local = host::local_config()?;
     let (config, _) = local.control()?;
-    let keyspace = Keyspace::new(
-        &config.namespace,
-        config.scope.as_deref().unwrap_or_default(),
-    );
-    let etcd = EtcdClient::open(&config.etcd, keyspace)?;
-    let hosts = Hosts::read(&etcd.read(READ_LIMIT).await?)
-        .or_else(|why| says(format!("/hosts: {why}"), ""))?;
+    let scope = config.scope.as_deref().unwrap_or_default();
+    let etcd = EtcdClient::open(&config.etcd, Keyspace::new(&config.namespace, scope))?;
+    let cluster = Cluster::new(scope, None, etcd.read(READ_LIMIT).await?, etcd.clone());
+    let hosts = roster::hosts(&cluster)?;
     let name = local.doc().get("name").and_then(Value::as_str);
+    if let Some((rotation, name)) = hosts.rotation.as_ref().zip(name)
+        && rotation.prepared.contains(name)
+        && !(rotation.switched.contains(name) || rotation.is_cancelled)
+    {
+        *pause = EVERY_IN_ROTATION;
+    }
+    let switched = rotate::follow(&cluster).await;
     if let Some(offered) = name.and_then(|name| hosts.certificates.get(name)) {
         take_certificate(offered)?;
     }
-    if files::exists(RELOAD_PENDING)? {
-        for unit in [AGENT.name, PGBOUNCER_UNIT.name] {
-            if systemd::runs(unit)? {
-                systemd::systemctl(&["reload", "--no-block", unit])?;
-            }
-        }
-        files::remove(RELOAD_PENDING)?;
-    }
+    renewal::reload_if_owed()?;
     if hosts.own_etcd && !config.etcd.use_proxies && config.etcd.srv.is_none() {
         let members = etcd.peers(READ_LIMIT).await?;
         write_etcd_hosts(
@@ -75,7 +72,7 @@ async fn round() -> CtlResult<()> {
             peers::client_hosts(&config.etcd.endpoints, &members),
         )?;
     }
-    Ok(())
+    switched
 }
 
 fn take_certificate(pem: &str) -> CtlResult<()> {
@@ -86,7 +83,7 @@ fn take_certificate(pem: &str) -> CtlResult<()> {
         && offered.names.is_superset(&present.names)
         && offered.is_signed_by(&read(AUTHORITY)?)
     {
-        files::write(RELOAD_PENDING, "", Access::PUBLIC)?;
+        renewal::owe_reload()?;
         files::put(SERVER_CERTIFICATE, pem, Access::PUBLIC)?;
     }
     Ok(())

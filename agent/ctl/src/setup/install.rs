@@ -5,7 +5,7 @@ use super::files::{self, Access};
 use super::host::etcd::{self, Start};
 use super::host::systemd::{self, AGENT, ETCD, UNITS};
 use super::host::{self, AUTHORITY, CONFIG};
-use super::names;
+use super::{names, renewal, rotate};
 use crate::args::Install;
 use crate::error::{CtlResult, says};
 use crate::output::console;
@@ -26,7 +26,7 @@ struct Wanted {
 }
 
 /// Installs and enables what the options name.
-pub fn install(args: &Install) -> CtlResult<()> {
+pub async fn install(args: &Install) -> CtlResult<()> {
     host::must_be_root()?;
     if args.uninstall {
         return uninstall();
@@ -35,7 +35,13 @@ pub fn install(args: &Install) -> CtlResult<()> {
     host::make_etc()?;
     let mut units = Vec::new();
     if let Some(certs) = &wanted.certs {
+        let is_renewal = files::exists(AUTHORITY)?;
         host::put_certs(certs)?;
+        if is_renewal {
+            renewal::reload()?;
+            renewal::until_loaded().await?;
+            say!("==> the running services use these certificates");
+        }
     }
     // A file of the operator's has no list of servers that could be kept current.
     let follows = wanted.config.is_some() || wanted.haproxy_for.is_some();
@@ -132,6 +138,7 @@ fn check(args: &Install) -> CtlResult<Wanted> {
 }
 
 fn read_certs(dir: &Path) -> CtlResult<BTreeMap<String, String>> {
+    rotate::must_not_be_staged()?;
     let read = |name: &&str| Ok(((*name).to_owned(), files::read(dir.join(name))?));
     let certs = FILES
         .iter()
@@ -146,7 +153,7 @@ fn read_certs(dir: &Path) -> CtlResult<BTreeMap<String, String>> {
                 "{} is from another authority than {AUTHORITY}, so the other members would refuse this one",
                 dir.display()
             ),
-            "run make-certs in the directory that has the cluster's ca.key",
+            "run make-certs in the directory that has the cluster's ca.key. If that is lost, use `gardenctl rotate`",
         );
     }
     Ok(certs)

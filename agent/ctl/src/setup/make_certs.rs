@@ -2,7 +2,7 @@
 
 use super::authority::{Authority, Certificate, Names, server_names};
 use super::files::{self, Access};
-use super::names;
+use super::{names, rotate};
 use crate::args::MakeCerts;
 use crate::error::{CtlResult, says};
 use crate::say;
@@ -14,6 +14,7 @@ pub const ALSO: &str = "also";
 /// Makes the authority if it is missing, and a directory with certificates for each member that has none.
 pub fn make_certs(args: &MakeCerts) -> CtlResult<()> {
     let (dir, hosts) = (&args.dir, names::list(&args.members.join(","))?);
+    rotate::must_be_settled(dir)?;
     let earlier = files::read_if_there(dir.join(ALSO))?.unwrap_or_default();
     let also: Names = names::addresses(&format!("{earlier},{}", args.also.join(",")))?;
     let mut wanted = Vec::new();
@@ -26,6 +27,15 @@ pub fn make_certs(args: &MakeCerts) -> CtlResult<()> {
         must_name(&own, "etcd.crt", [&host.address])?;
         must_name(&own, "server.crt", &also)?;
         say!("==> {} stays as it is", own.display());
+    }
+    if args.renew && !files::exists(dir.join("ca.key"))? {
+        return says(
+            format!(
+                "{} has no ca.key, so it cannot renew certificates",
+                dir.display()
+            ),
+            "nothing was changed. If that key is lost, `gardenctl rotate` gives the cluster a new authority",
+        );
     }
     let authority = authority(dir)?;
     if !also.is_empty() {
@@ -106,6 +116,19 @@ fn authority(dir: &Path) -> CtlResult<Authority> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_renewal_makes_no_authority() {
+        let temp = tempfile::tempdir().expect("a directory");
+        let renewed = make_certs(&MakeCerts {
+            dir: temp.path().join("lost"),
+            members: vec!["a=10.0.0.1".into()],
+            also: Vec::new(),
+            days: 1,
+            renew: true,
+        });
+        assert!(renewed.is_err() && files::entries(temp.path()).expect("listed").is_empty());
+    }
 
     #[test]
     fn a_later_certificate_has_the_names_of_the_earlier_ones() {

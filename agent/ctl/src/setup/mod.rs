@@ -9,7 +9,7 @@
 //! Every command makes its checks before its first change, and every change can be repeated, so an interrupted command
 //! is simply run again. No command logs in to another host, and none stores the authority's key on a host.
 //!
-//! `install` and `make_certs` offer the parts singly, for hosts with a configuration of their own.
+//! `rotate` replaces the secrets. `install` and `make_certs` offer the parts singly, for hosts with a configuration of their own.
 
 mod authority;
 mod bundle;
@@ -26,7 +26,10 @@ mod make_certs;
 mod names;
 mod patch;
 mod peers;
+mod renewal;
 mod replace;
+mod roster;
+mod rotate;
 mod survey;
 
 pub use check_kept::check_kept;
@@ -37,3 +40,4 @@ pub use join::join;
 pub use make_certs::make_certs;
 pub use patch::{follow_patches, outdated_units, patch};
 pub use replace::{add, replace, retire};
+pub use rotate::rotate;

@@ -10,6 +10,9 @@ use super::authority::FILES;
 use super::files::{self, Access};
 use crate::error::{CtlResult, says};
 use crate::proxy::{self, Server};
+use crate::say;
+use garden_config::Location;
+use garden_report::rest::cluster::host_and_port;
 use proto::dcs::hosts::Host;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -76,10 +79,23 @@ pub fn has_certificate(name: &str) -> bool {
     files.iter().all(|file| Path::new(file).exists())
 }
 
-/// Installs the certificates, and gives each key to the service that uses it.
+/// Installs the certificates, and gives each key to the service that uses it. All files change at once: with a new key
+/// and its former certificate, this host could reach neither etcd nor another host.
 pub fn put_certs(certs: &BTreeMap<String, String>) -> CtlResult<()> {
     etcd::add_user()?;
     files::make_dir(CERTS, 0o755)?;
+    // A link stays a link.
+    let dir = std::fs::canonicalize(CERTS).map_err(files::failed("read", Path::new(CERTS)))?;
+    let new = files::unfinished(&dir);
+    files::remove(&new)?;
+    if has_certs(certs) {
+        return Ok(());
+    }
+    // The owner's further files stay, and so do the owner and the mode of the directory.
+    systemd::demand(
+        "cp",
+        &["-aT", "--", &dir.to_string_lossy(), &new.to_string_lossy()],
+    )?;
     for (name, text) in FILES.iter().filter_map(|name| certs.get_key_value(*name)) {
         let access = match name.as_str() {
             "etcd.key" => Access::group("etcd")?,
@@ -89,9 +105,62 @@ pub fn put_certs(certs: &BTreeMap<String, String>) -> CtlResult<()> {
             "server.key" => Access::user("postgres")?,
             _ => Access::PUBLIC,
         };
-        files::put(Path::new(CERTS).join(name), text, access)?;
+        files::write(new.join(name), text, access)?;
     }
-    Ok(())
+    files::exchange(&new, &dir)?;
+    say!("==> installed the certificates in {CERTS}");
+    files::remove(new)
+}
+
+/// Whether these certificates are installed.
+pub fn has_certs(certs: &BTreeMap<String, String>) -> bool {
+    let mut all = certs.iter();
+    all.all(|(name, text)| files::read(Path::new(CERTS).join(name)).is_ok_and(|it| it == *text))
+}
+
+/// The name and the address of the host with this configuration.
+pub fn identity(agent: &Value) -> CtlResult<Host> {
+    let text = |pointer: &str| agent.pointer(pointer).and_then(Value::as_str);
+    let url = text("/restapi/connect_address").map(|address| format!("http://{address}"));
+    match text("/name").zip(url.as_deref().and_then(host_and_port)) {
+        Some((name, (address, _))) => Ok(Host {
+            name: name.to_owned(),
+            address,
+        }),
+        None => says(
+            format!("{CONFIG} lacks name or restapi.connect_address"),
+            "set both",
+        ),
+    }
+}
+
+/// Fails if the user `postgres` can neither write nor create the directory of the backups.
+pub fn must_write_backups(repository: Option<Location>) -> CtlResult<()> {
+    let Some(Location::Directory(dir)) = repository else {
+        return Ok(());
+    };
+    let nearest = match files::exists(&dir)? {
+        true => dir.as_path(),
+        false => dir.parent().unwrap_or(Path::new("/")),
+    };
+    let test = [
+        "-u",
+        "postgres",
+        "--",
+        "test",
+        "-w",
+        &nearest.to_string_lossy(),
+    ];
+    match systemd::run("/sbin/runuser", &test)?.status.success() {
+        true => Ok(()),
+        false => says(
+            format!(
+                "the user postgres cannot write the backups to {}",
+                dir.display()
+            ),
+            "nothing was changed. Mount the directory that all hosts share there, and give it to postgres",
+        ),
+    }
 }
 
 /// The ports of PostgreSQL and of the REST API in an agent's configuration. `key` is `listen` or `connect_address`.

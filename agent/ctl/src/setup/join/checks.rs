@@ -108,31 +108,7 @@ fn repository_of(bundle: &Bundle) -> Option<Location> {
 
 /// Fails if the user `postgres` can neither write nor create the directory of the backups.
 pub fn repository(bundle: &Bundle) -> CtlResult<()> {
-    let Some(Location::Directory(dir)) = repository_of(bundle) else {
-        return Ok(());
-    };
-    let nearest = match files::exists(&dir)? {
-        true => dir.as_path(),
-        false => dir.parent().unwrap_or(Path::new("/")),
-    };
-    let test = [
-        "-u",
-        "postgres",
-        "--",
-        "test",
-        "-w",
-        &nearest.to_string_lossy(),
-    ];
-    match systemd::run("/sbin/runuser", &test)?.status.success() {
-        true => Ok(()),
-        false => says(
-            format!(
-                "the user postgres cannot write the backups to {}",
-                dir.display()
-            ),
-            "nothing was changed. Mount the directory that all hosts share there, and give it to postgres",
-        ),
-    }
+    host::must_write_backups(repository_of(bundle))
 }
 
 /// Fails if another program listens on a port of the services. The ports in `freed` belong to programs that will be

@@ -110,7 +110,8 @@ pub fn complete(bundle: &mut Bundle, contents: &Contents) -> CtlResult<()> {
     let Some(stored) = &contents.settings else {
         console::complain(
             "warning: the repository lacks the dynamic configuration, because no agent of this version has led the lost \
-             cluster. The new one gets that of `init`; docs/upgrading.md says where the former one is",
+             cluster. The new one gets that of `init`. The member that restores leaves the former one in \
+             DATA_DIR.garden/restored-settings.json",
         );
         return Ok(());
     };

@@ -1,15 +1,15 @@
 //! The certificates of a change. Only public parts travel through etcd, because each host keeps its key.
 
 use super::model::Model;
-use super::plan::{self, Plan};
+use super::plan::Plan;
 use crate::access::cluster::Cluster;
 use crate::access::session::{QUESTION_LIMIT, Session};
 use crate::error::{CtlResult, says};
 use crate::failed;
 use crate::output::console;
 use crate::setup::authority::{Authority, Certificate, HOST_DAYS, server_names};
-use crate::setup::files;
 use crate::setup::host::{AUTHORITY, SERVER_CERTIFICATE};
+use crate::setup::{files, roster};
 use garden_client::tls::{ClientTls, client_config};
 use garden_config::text;
 use garden_report::rest::cluster::host_and_port;
@@ -55,7 +55,7 @@ pub async fn issue(
     authority: &Authority,
 ) -> CtlResult<(Pems, Pems)> {
     let (recorded, issuer) = (
-        plan::hosts(cluster)?,
+        roster::hosts(cluster)?,
         Certificate::from_pem(&authority.pem)?,
     );
     let is_pending = |host: &&Host| {

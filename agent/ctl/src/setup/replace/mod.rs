@@ -9,7 +9,7 @@ mod model;
 mod plan;
 
 use super::host::CONFIG;
-use super::{names, peers};
+use super::{names, peers, roster};
 use crate::access::cluster::{Cluster, ETCD_LIMIT};
 use crate::access::session::Session;
 use crate::args::{Add, Global, Group, NewBundle, Replace, Retire};
@@ -20,7 +20,6 @@ use garden_client::etcd::membership::Peer;
 use model::Model;
 use plan::Plan;
 use proto::dcs::hosts::{Host, Hosts};
-use proto::dcs::{Compare, Key, Op, Txn};
 use proto::ids::MemberName;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -53,9 +52,10 @@ async fn change(lost: Option<&str>, new: &str, args: &NewBundle) -> CtlResult<()
         );
     };
     let model = Model::read()?;
-    let authority = certificates::authority(&model, args.ca_key.as_deref())?;
     let session = Session::open(&Global::of_file(CONFIG))?;
     let mut cluster = session.cluster_or(None, Group { group: None }).await?;
+    roster::must_not_rotate(&roster::hosts(&cluster)?)?;
+    let authority = certificates::authority(&model, args.ca_key.as_deref())?;
     let plan = Plan::make(&session, &cluster, lost, new).await?;
     let mut bundle = model.bundle(&session, &cluster, &plan, args.site.as_deref())?;
     let mut renewed = BTreeMap::new();
@@ -154,26 +154,12 @@ fn announce(hosts: &mut Hosts, plan: &Plan, certificates: &BTreeMap<String, Stri
     hosts.own_etcd = plan.own_etcd;
 }
 
-/// Changes `/hosts` by compare-and-set.
 async fn update(cluster: &Cluster, change: impl Fn(&mut Hosts)) -> CtlResult<()> {
-    let cluster = cluster.read_again().await?;
-    let mut hosts = plan::hosts(&cluster)?;
-    change(&mut hosts);
-    let unchanged = match cluster.snapshot.entries.get(&Key::Hosts.to_string()) {
-        Some(entry) => Compare::Unchanged(Key::Hosts, entry.modified),
-        None => Compare::Absent(Key::Hosts),
+    let change = |hosts: &mut Hosts| {
+        change(hosts);
+        Ok(())
     };
-    let put = Op::put(Key::Hosts, serde_json::json!(hosts).to_string());
-    match cluster
-        .commit(&Txn::when(vec![unchanged], vec![put]))
-        .await?
-    {
-        true => Ok(()),
-        false => says(
-            "another command is changing the hosts",
-            "repeat this command",
-        ),
-    }
+    roster::update(cluster, change).await.map(drop)
 }
 
 async fn remove_from_etcd(cluster: &Cluster, peer: Option<&Peer>) -> CtlResult<()> {

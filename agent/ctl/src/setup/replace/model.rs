@@ -10,7 +10,6 @@ use crate::setup::bundle::{Bundle, Etcd, FORMAT, set, set_etcd_hosts};
 use crate::setup::host::{self, CERTS, CONFIG, ETC, SERVER_CERTIFICATE, TUNING};
 use crate::setup::{authority, files, names, peers};
 use garden_config::yaml;
-use garden_report::rest::cluster::host_and_port;
 use proto::dcs::hosts::Host;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -50,14 +49,6 @@ impl Model {
             }
         }
         let text = |pointer: &str| config.pointer(pointer).and_then(Value::as_str);
-        let address = text("/restapi/connect_address")
-            .and_then(|address| host_and_port(&format!("http://{address}")));
-        let Some((name, (address, _))) = text("/name").zip(address) else {
-            return says(
-                format!("{CONFIG} lacks name or restapi.connect_address"),
-                "set both",
-            );
-        };
         let certificate = text("/restapi/certfile");
         if certificate.is_some_and(|file| file != SERVER_CERTIFICATE) {
             return says(
@@ -68,10 +59,7 @@ impl Model {
             );
         }
         Ok(Self {
-            me: Host {
-                name: name.to_owned(),
-                address,
-            },
+            me: host::identity(&config)?,
             has_tls: certificate.is_some() || config.to_string().contains(CERTS),
             config,
         })

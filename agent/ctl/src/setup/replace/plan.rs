@@ -5,9 +5,9 @@ use crate::access::session::{QUESTION_LIMIT, Session};
 use crate::error::{CtlResult, says};
 use crate::say;
 use crate::setup::host::etcd::ENV;
+use crate::setup::roster::{hosts, members};
 use crate::setup::{files, names, peers};
 use garden_client::etcd::membership::Peer;
-use garden_report::rest::cluster::host_and_port;
 use proto::dcs::hosts::{Host, Hosts};
 use proto::ids::MemberName;
 use std::time::{Duration, Instant};
@@ -35,33 +35,6 @@ pub struct Plan {
     pub peers: Vec<Peer>,
     /// etcd runs on the cluster's hosts.
     pub own_etcd: bool,
-}
-
-/// The value of `/hosts`.
-pub fn hosts(cluster: &Cluster) -> CtlResult<Hosts> {
-    Hosts::read(&cluster.snapshot).or_else(|why| {
-        says(
-            format!("/hosts in etcd is damaged: {why}"),
-            "delete that key",
-        )
-    })
-}
-
-/// The members that run, or that are missing and were not forgotten.
-fn members(cluster: &Cluster) -> Vec<Host> {
-    let listed = cluster.view.failsafe.as_ref();
-    let mut urls = listed
-        .map(|listed| listed.members.clone())
-        .unwrap_or_default();
-    urls.extend(cluster.contacts());
-    let host = |(name, url): (MemberName, String)| {
-        let (address, _) = host_and_port(&url)?;
-        Some(Host {
-            name: name.to_string(),
-            address,
-        })
-    };
-    urls.into_iter().filter_map(host).collect()
 }
 
 impl Plan {
