@@ -24,6 +24,14 @@ const ADMIN_PASSWORD: &str = "console-secret";
 /// The first PgBouncer listens this far above HAProxy's port for writes, within the cluster's block of ports.
 const PORT_OFFSET: u16 = 5;
 
+/// The first `pgbouncer` in the test's own `PATH`. The processes that a test starts have another `PATH`.
+///
+/// # Errors
+/// When there is none.
+pub fn program() -> Result<std::path::PathBuf> {
+    on_path("pgbouncer").context("no pgbouncer found: install pgbouncer")
+}
+
 /// A running PgBouncer. It ends with its cluster.
 #[derive(Debug)]
 pub struct PgBouncer {
@@ -122,7 +130,7 @@ impl PgBouncer {
         database: &str,
         settings: &str,
     ) -> Result<Self> {
-        let program = &on_path("pgbouncer").context("no pgbouncer found: install pgbouncer")?;
+        let program = &program()?;
         let port = writes + PORT_OFFSET + port_index;
         let dir = cluster.dir().join(format!("pgbouncer{}", index + 1));
         std::fs::create_dir(&dir).context("create PgBouncer's directory")?;

@@ -174,3 +174,27 @@ fn a_member_joins_although_each_name_lookup_takes_five_seconds() {
         Ok(())
     });
 }
+
+#[test]
+fn a_slow_check_of_the_settings_does_not_fail_the_bootstrap() {
+    cluster_test("slow_bootstrap", async {
+        let cluster = crate::verdicts::prepared(1, json!({}))?;
+        let member = cluster.member(0)?;
+        let (slow, real) = (
+            member.dir.join("slow"),
+            cluster.binaries().postgres.join("postgres"),
+        );
+        let script = format!(
+            "#!/bin/sh\n[ \"$1\" != -C ] || [ ! -e {0}/garden.unfinished ] || ! mkdir {1}.once || sleep 7\nexec {2} \"$@\"\n",
+            member.data_dir().display(),
+            slow.display(),
+            real.display()
+        );
+        std::fs::write(&slow, script)?;
+        std::fs::set_permissions(&slow, std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
+        member.edit(&json!({"postgresql": {"bin_name": {"postgres": slow}}}))?;
+        crate::verdicts::start(&cluster).await?;
+        ensure!(slow.with_extension("once").exists(), "no check was delayed");
+        Ok(())
+    });
+}

@@ -87,7 +87,8 @@ mod quick {
                 .await?;
             let log = first.log_since(logged);
             ensure!(
-                !log.contains("commits wait for these") && !log.contains("commits do not wait"),
+                !log.contains("Assigning synchronous_standby_names")
+                    && !log.contains("commits do not wait"),
                 "{log}"
             );
 

@@ -5,6 +5,7 @@ mod namespaces;
 mod power_cuts;
 mod recovery_targets;
 mod replaced;
+mod reserve;
 mod shutdowns;
 
 use anyhow::Result;

@@ -267,3 +267,16 @@ fn the_defaults_of_a_database_neither_fail_the_rehearsal_nor_hide_an_obstacle() 
         cluster.ctl_ok(&UPGRADE).await.map(drop)
     });
 }
+
+#[test]
+fn a_schema_that_the_new_version_refuses_is_named_first() {
+    with_cluster(1, Layout::Plain, async |cluster| {
+        let view = "CREATE VIEW timed AS SELECT pg_stat_get_bgwriter_timed_checkpoints()";
+        cluster.member(0)?.sql(view).await?;
+        let cause =
+            "refuses the schema: function pg_stat_get_bgwriter_timed_checkpoints() does not exist";
+        let printed = refused(cluster, &["upgrade", "--to", "18", "--check"], cause).await?;
+        ensure!(printed.contains("latest minor release"), "{printed}");
+        Ok(())
+    });
+}

@@ -113,7 +113,7 @@ impl<'c> Host<'c> {
         self.write("pgbouncer.ini", &config.replace("/run/", "../"))?;
         let users = proxy::pgbouncer_users(&[("postgres", "outdated")]);
         self.write("pgbouncer.users", &users.map_err(anyhow::Error::msg)?)?;
-        let program = Path::new("pgbouncer");
+        let program = &chaos_tests::pgbouncer::program()?;
         let process = self.spawn(program, "pgbouncer.ini", "pgbouncer.log", true)?;
         self.shows("pgbouncer.log", "process up").await?;
         std::os::unix::fs::symlink(&member.config, self.dir.join("patroni.yml"))?;

@@ -1,6 +1,7 @@
 //! The HAProxy and PgBouncer that `gardenctl` sets up, with `follow-members`.
 
 mod host;
+mod limits;
 mod passwords;
 
 use anyhow::{Context, Result, ensure};

@@ -4,10 +4,9 @@ use super::host::{Host, give_to_server};
 use crate::verdicts::{prepared, start};
 use anyhow::{Result, ensure};
 use chaos_tests::template::SUPERUSER_PASSWORD;
-use chaos_tests::{cluster_test, operate::NOTICED, wait};
+use chaos_tests::{cluster_test, operate::NOTICED, pgbouncer, wait};
 use garden_ctl::proxy;
 use serde_json::json;
-use std::path::Path;
 use tokio_postgres::NoTls;
 
 const GARDENOS_INI: &str = include_str!("../../../../deploy/gardenos-prod/pgbouncer/pgbouncer.ini");
@@ -60,7 +59,7 @@ fn is_refused(query: &str, follows: bool) {
         let users = proxy::pgbouncer_users(&[("postgres", SUPERUSER_PASSWORD)]);
         host.write("pgbouncer.users", &users.map_err(anyhow::Error::msg)?)?;
         let _pooler = host.spawn(
-            Path::new("pgbouncer"),
+            &pgbouncer::program()?,
             "pgbouncer.ini",
             "pgbouncer.log",
             true,

@@ -57,6 +57,7 @@ pub fn parameters(values: Value) -> Value {
 /// Runs a script as the user of the servers.
 pub fn shell(dir: &Path, script: &str) -> Result<()> {
     let mut command = Command::new("sh");
+    command.env("PATH", chaos_tests::process::search_path());
     if let Some(user) = server_account()? {
         command.uid(user.uid.as_raw()).gid(user.gid.as_raw());
     }

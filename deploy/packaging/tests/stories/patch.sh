@@ -12,7 +12,6 @@ none_of() { no grep -xFf <(echo "$1") <(services "$2"); }
 turn() { etcdctl_on "$1" get --print-value-only /service/garden/patch; }
 no_turn() { local value && value=$(turn "$1") && [ -z "$value" ]; }
 timeline() { echo $((16#$(sql "$(primary)" 'SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8)'))); }
-doctor_says() { grep -E "$2" <<<"$(on "$1" gardenctl doctor --format tsv 2>&1)"; }
 
 # stamped COMMAND: a script that puts the time and the host before each line of the command.
 stamped() { echo "set -o pipefail; $1 2>&1 | while read -r line; do echo \"\$(date +%s.%3N) \$HOSTNAME \$line\"; done"; }
