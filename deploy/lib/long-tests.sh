@@ -99,6 +99,8 @@ long_newest() {
     GARDEN_ETCD_BIN=$(debian_newest etcd-server /usr/bin/etcd) || return
     GARDEN_HAPROXY_BIN=$(debian_newest haproxy /usr/sbin/haproxy) || return
     pgbouncer=$(debian_newest pgbouncer /usr/sbin/pgbouncer) || return
+    # An older pgBackRest does not know this PostgreSQL.
+    [ -n "${GARDEN_PGBACKREST:-}" ] || use_pgbackrest experimental || return
     export GARDEN_POSTGRES GARDEN_ETCD_BIN GARDEN_HAPROXY_BIN PATH=${pgbouncer%/*}:$PATH
     say "using $("$GARDEN_POSTGRES/postgres" --version), $("$GARDEN_ETCD_BIN" --version | sed -n 1p)," \
         "$("$GARDEN_HAPROXY_BIN" -v | sed -n 1p), $(pgbouncer --version | sed -n 1p)"
@@ -196,7 +198,8 @@ long_package_pages() { in_containers ./deploy/packaging/test-{hosts,pages,proced
 
 long_debian_13() {
     in_containers && ./deploy/package --programs target/release &&
-        in_containers ./deploy/{packaging/test,packaging/test-pages,ansible/test}' --debian 13' './deploy/lib/test-fresh-host 13'
+        in_containers ./deploy/{packaging/test,packaging/test-pages,ansible/test}' --debian 13' \
+            './deploy/packaging/test-hosts --debian 13 year' './deploy/lib/test-fresh-host 13'
 }
 
 long_manifests() {
