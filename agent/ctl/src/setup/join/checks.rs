@@ -11,7 +11,6 @@ use garden_config::Location;
 use proto::dcs::hosts::Host;
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener};
-use std::path::Path;
 
 /// Records which bundle has set up this host.
 pub const STAMP: &str = "/etc/garden-agent/joined";

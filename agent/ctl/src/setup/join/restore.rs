@@ -202,7 +202,9 @@ mod tests {
     fn apply(snapshot: &mut Snapshot, key: &Key, value: &str) {
         let entry = Entry {
             value: value.to_owned(),
-            ..Entry::default()
+            lease: Default::default(),
+            created: Default::default(),
+            modified: Default::default(),
         };
         snapshot.entries.insert(key.to_string(), entry);
     }
