@@ -2,7 +2,7 @@
 
 use super::authority::Certificate;
 use super::files::{self, Access};
-use super::host::systemd::{self, AGENT};
+use super::host::systemd::{self, AGENT, ETCD};
 use super::host::{self, AUTHORITY, CERTS};
 use crate::access::session::QUESTION_LIMIT;
 use crate::access::wait::{Check, until};
@@ -10,6 +10,7 @@ use crate::error::{CtlResult, chain, says};
 use crate::proxy::PGBOUNCER_UNIT;
 use garden_client::tls::{ClientTls, Trust, client_config};
 use rustls_pki_types::ServerName;
+use serde_json::Value;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -49,12 +50,27 @@ pub fn reload() -> CtlResult<()> {
 
 /// Waits for [`is_loaded`].
 pub async fn until_loaded() -> CtlResult<()> {
+    signal_postgres();
     until(LOAD_LIMIT, is_loaded).await.or_else(|why| {
         says(
             why,
             "the files are installed. See `journalctl -u 'garden-*'`, and repeat the command",
         )
     })
+}
+
+/// Makes PostgreSQL read its certificate. Without etcd, as after an expiry, the agent may put that off. [`is_loaded`]
+/// checks the result.
+fn signal_postgres() {
+    let Ok(config) = host::local_config() else {
+        return;
+    };
+    let config: Value = config.doc().clone().into();
+    let data_dir = config.pointer("/postgresql/data_dir");
+    if let Some(dir) = data_dir.and_then(Value::as_str) {
+        let file = format!("--pidfile={dir}/postmaster.pid");
+        let _ = systemd::run("pkill", &["-HUP", "--euid=postgres", &file, "^postgres$"]);
+    }
 }
 
 /// Fails if a service of this host presents an earlier certificate of the cluster than the installed one.
@@ -68,12 +84,17 @@ pub async fn is_loaded() -> Check<()> {
     let me = host::identity(&config).map_or(String::from("127.0.0.1"), |me| me.address);
     let read = |path: &str| Certificate::all_from_pem(&files::read(path)?);
     let authorities = read(AUTHORITY).map_err(|err| chain(&err))?;
+    let etcd = systemd::property(ETCD.name, "ActiveState").map_err(|err| chain(&err))?;
     for (service, port, file, asks_first) in [
         ("etcd", 2379, "etcd.crt", false),
         ("the REST API", rest, "server.crt", false),
         ("PostgreSQL", postgres, "server.crt", true),
         ("PgBouncer", 6432, "server.crt", true),
     ] {
+        // A starting etcd answers no handshake until it has a quorum, which after an expiry needs the next host's renewal.
+        if service == "etcd" && etcd == "activating" {
+            continue;
+        }
         let installed = read(&format!("{CERTS}/{file}")).map_err(|err| chain(&err))?;
         let shown = tokio::time::timeout(QUESTION_LIMIT, presented(&me, port, asks_first));
         let shown = shown.await;
