@@ -9,7 +9,7 @@ use crate::error::{CtlResult, says};
 use crate::setup::authority::{Authority, HOST_DAYS, secret, server_names};
 use crate::setup::bundle::set;
 use crate::setup::files::{self, Access};
-use crate::setup::kept::{Kept, Login, PASSPHRASE};
+use crate::setup::kept::{Kept, Login, PASSPHRASE, bundles};
 use crate::setup::{make_certs, names};
 use crate::{prose, say};
 use garden_config::Location;
@@ -142,7 +142,11 @@ pub fn end(dir: &Path, given: Option<&str>) -> CtlResult<()> {
         );
     }
     match given {
-        Some(_) => plan.put_into(dir, before)?,
+        Some(_) => {
+            plan.put_into(dir, before)?;
+            // They have the former secrets. What else only they had is in files of its own now.
+            bundles(dir)?.into_iter().try_for_each(files::remove)?;
+        }
         None => copy(&before, &kept.dir)?,
     }
     files::remove(&removed)?;
@@ -384,7 +388,9 @@ mod tests {
         assert_eq!(read().id, change.id);
         assert!(run(dir, "a=10.0.0.1 --passwords").is_err() && must_be_settled(dir).is_err());
         assert!(end(dir, Some("00000000")).is_err());
+        files::write(dir.join("a.bundle"), "former", Access::PRIVATE).expect("written");
         end(dir, Some(&receipt(&change.id))).expect("ended");
+        assert!(bundles(dir).expect("listed").is_empty());
 
         let kept = Kept::read(dir).expect("read");
         assert_eq!(

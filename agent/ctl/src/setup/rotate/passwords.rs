@@ -220,9 +220,14 @@ pub async fn switch(here: &Here, cluster: &Cluster, change: &Change) -> CtlResul
         say!("PostgreSQL has the new passwords");
         login = log_in(here, own, None, new).await;
     }
-    admitted(login, "the superuser, with the new password")?;
+    let at_leader = admitted(login, "the superuser, with the new password").map(drop);
+    let at_own = log_in(here, own, None, new).await.map(drop);
+    // If the leader is lost just after its commit, each agent needs the new password to take its place.
+    if at_leader.is_err() && at_own.is_err() {
+        return at_leader;
+    }
     // A standby that is behind needs the former password for itself, and the new one to catch up.
-    let is_behind = is_wrong(&log_in(here, own, None, new).await);
+    let is_behind = is_wrong(&at_own);
     let mut logins = Login::ALL.to_vec();
     logins.retain(|login| *login != Login::Superuser || !is_behind);
     for (file, text) in edits(here, change, &logins)? {
@@ -239,7 +244,7 @@ pub async fn switch(here: &Here, cluster: &Cluster, change: &Change) -> CtlResul
             "this standby has not replayed the change of the passwords yet",
             "",
         ),
-        false => Ok(()),
+        false => at_leader,
     }
 }
 

@@ -10,6 +10,7 @@ use crate::error::{CtlResult, chain, declined, says};
 use crate::output::console::{AFTER_INTERRUPT, confirm};
 use crate::say;
 use crate::setup::{renewal, roster};
+use garden_backup::Access;
 use proto::dcs::hosts::Rotation;
 use std::time::Duration;
 
@@ -93,6 +94,8 @@ async fn prove_backups(change: Option<&Change>) -> CtlResult<()> {
     let has_moved = async || {
         let cluster = here.cluster().await.map_err(|err| chain(&err))?;
         let state = backups::state(&here, &cluster, new).await;
+        // The leader must first claim the repository.
+        let state = state.filter(|state| state.access != Access::Unknown);
         state.ok_or(format!("the leader does not use {}", new.repository))
     };
     let state = until(SWITCH_LIMIT, has_moved).await;

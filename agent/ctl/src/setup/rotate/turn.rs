@@ -14,8 +14,8 @@ use proto::dcs::hosts::Host;
 use proto::ids::MemberName;
 use std::time::Duration;
 
-/// How long the steps of other hosts may take.
-const TURN_LIMIT: Duration = Duration::from_secs(180);
+/// How long the steps of other hosts may take. Each waits for PgBouncer, HAProxy and etcd.
+const TURN_LIMIT: Duration = Duration::from_secs(420);
 
 /// How long a restarted member of etcd may take to serve clients.
 const START_LIMIT: Duration = Duration::from_secs(120);
@@ -30,8 +30,7 @@ pub async fn during<T>(
     let take = async || {
         let cluster = cluster.read_again().await.map_err(|err| chain(&err))?;
         match Turn::read(&cluster)? {
-            // A turn of `patch` always has units.
-            Some(turn) if !turn.units.is_empty() => Err(turn.describe()),
+            Some(turn) if turn.is_of_patch() => Err(turn.describe()),
             Some(turn) if turn.member == me => Ok(turn),
             Some(turn) => Err(format!("{} has not ended its step", turn.member)),
             None => {
@@ -44,7 +43,7 @@ pub async fn during<T>(
     let turn = until(TURN_LIMIT, take).await.or_else(|why| {
         says(
             why,
-            "nothing was changed. If no command runs on that host, repeat the interrupted one there",
+            "nothing was changed. If no command runs on that host, repeat the interrupted one there. If it is lost, use `gardenctl retire`",
         )
     })?;
     let outcome = step().await;
