@@ -143,7 +143,7 @@ impl CtlError {
                 "correct the configuration; `garden-agent --validate-config FILE` checks all of it"
             }
             Self::Expired { .. } => {
-                "renew it, for example with `gardenctl make-certs --renew`; the servers need no restart. Until then, the state of the cluster is unknown"
+                "renew it, for example with `gardenctl make-certs --renew`, or with `gardenctl rotate` if ca.key is lost; the servers need no restart. Until then, the state of the cluster is unknown"
             }
             Self::Etcd(EtcdError::Credentials(_)) => {
                 "set etcd3.username and etcd3.password, or PATRONI_ETCD3_USERNAME and _PASSWORD"

@@ -31,19 +31,18 @@ pub enum RotateStep {
         /// Keep the former secrets instead. Possible until `rotate switch`
         #[arg(long)]
         cancel: bool,
+        /// With --cancel, if no host has prepared: this host's file from `rotate begin`
+        #[arg(requires = "cancel")]
+        file: Option<PathBuf>,
         #[command(flatten)]
         outage: EtcdOutage,
     },
-    /// Step 5, where the directory of init is kept: delete the former keys and passwords
+    /// Step 5, where the directory of init is kept: delete the keys and passwords that are not in use
     End {
         /// The directory of init
         dir: PathBuf,
         /// What `rotate finish` has printed on the last host
-        #[arg(required_unless_present = "cancel")]
-        receipt: Option<String>,
-        /// Put the former secrets back instead, because the hosts have not switched
-        #[arg(long, conflicts_with = "receipt")]
-        cancel: bool,
+        receipt: String,
     },
     /// On a host, after the directory of init was lost: write a new one, which lacks only ca.key
     Save {

@@ -109,8 +109,13 @@ steps_out_of_order() {
     refuses 'being replaced' admin "gardenctl make-certs --renew garden $members"
     refuses 'being replaced' on node2 gardenctl add node4=10.0.0.4 --ca-key "$certs/server.key"
     on_own 'To cancel'
-    admin "$(block $secrets 'To cancel' 2)"
+    admin "gardenctl rotate end garden $(receipt)"
     refuses 'rotation that is over' on node1 gardenctl rotate prepare node1.rotation
+    admin "gardenctl rotate begin garden $members --passwords"
+    hand_out_rotation
+    # shellcheck disable=SC2016 # for that shell
+    on_all 'gardenctl rotate finish --cancel $HOSTNAME.rotation'
+    admin "gardenctl rotate end garden $(receipt)"
     directory_is_right
 }
 

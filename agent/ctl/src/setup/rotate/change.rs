@@ -120,7 +120,8 @@ pub fn fingerprint(secret: &str) -> String {
     bytes.map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// What `finish` prints when all hosts use the new secrets, and `end` asks for.
-pub fn receipt(id: &str) -> String {
-    fingerprint(id).chars().take(8).collect()
+/// What the last `finish` prints, and `end` asks for. It tells the directory which secrets the hosts use.
+pub fn receipt(id: &str, is_cancelled: bool) -> String {
+    let sum = fingerprint(&format!("{id} {is_cancelled}"));
+    sum.chars().take(8).collect()
 }

@@ -103,8 +103,8 @@ pub fn begin(args: &RotateBegin) -> CtlResult<()> {
     Ok(())
 }
 
-/// Deletes what is no longer needed. Without a receipt, it puts the former secrets back.
-pub fn end(dir: &Path, given: Option<&str>) -> CtlResult<()> {
+/// Deletes what is no longer needed. The receipt of a cancelled rotation puts the former secrets back.
+pub fn end(dir: &Path, given: &str) -> CtlResult<()> {
     let (folder, kept) = (dir.join(ROTATION), Kept::read(dir)?);
     let removed = files::unfinished(&folder);
     let Some(plan) = Plan::read(&folder)? else {
@@ -113,20 +113,17 @@ pub fn end(dir: &Path, given: Option<&str>) -> CtlResult<()> {
         return Ok(());
     };
     let before = Kept::read(&folder.join(BEFORE))?;
-    let retired = match given {
-        Some(given) if given.trim() != receipt(&plan.id()) => {
-            return says(
-                format!("{given:?} is not the receipt of this rotation"),
-                "nothing was changed. `gardenctl rotate finish` prints it when all hosts have finished",
-            );
-        }
-        Some(_) => Backups::of(&before).filter(|_| plan.backups.is_some()),
-        None => plan.backups.clone(),
+    let is_given = |is_cancelled: &bool| given.trim() == receipt(&plan.id(), *is_cancelled);
+    let Some(is_cancelled) = [false, true].into_iter().find(is_given) else {
+        return says(
+            format!("{given:?} is not the receipt of this rotation"),
+            "nothing was changed. `gardenctl rotate finish` prints it when all hosts have finished",
+        );
     };
-    // Also the passphrase of a cancelled rotation: the hosts may have used it after all.
-    if let Some(backups) = retired {
+    if let Some(backups) = Backups::of(&before).filter(|_| plan.backups.is_some() && !is_cancelled)
+    {
         let date = jiff::Timestamp::from_millisecond(plan.begun).unwrap_or_default();
-        let name = format!("{}-{}", date.strftime("%F"), receipt(&backups.passphrase));
+        let name = format!("{}-{}", date.strftime("%F"), given.trim());
         let former = dir.join(FORMER).join(name);
         files::make_dir(&former, 0o700)?;
         for (file, text) in [
@@ -141,13 +138,12 @@ pub fn end(dir: &Path, given: Option<&str>) -> CtlResult<()> {
             backups.repository
         );
     }
-    match given {
-        Some(_) => {
-            plan.put_into(dir, before)?;
-            // They have the former secrets. What else only they had is in files of its own now.
-            bundles(dir)?.into_iter().try_for_each(files::remove)?;
-        }
-        None => copy(&before, &kept.dir)?,
+    if is_cancelled {
+        copy(&before, &kept.dir)?;
+    } else {
+        plan.put_into(dir, before)?;
+        // They have the former secrets. What else only they had is in files of its own now.
+        bundles(dir)?.into_iter().try_for_each(files::remove)?;
     }
     files::remove(&removed)?;
     files::rename(&folder, &removed)?;
@@ -155,7 +151,7 @@ pub fn end(dir: &Path, given: Option<&str>) -> CtlResult<()> {
     prose!(
         "Success: {} has the {} secrets. Update each copy of it.",
         dir.display(),
-        if given.is_some() { "new" } else { "former" }
+        if is_cancelled { "former" } else { "new" }
     );
     Ok(())
 }
@@ -387,9 +383,9 @@ mod tests {
         run(dir, ALL).expect("repeated");
         assert_eq!(read().id, change.id);
         assert!(run(dir, "a=10.0.0.1 --passwords").is_err() && must_be_settled(dir).is_err());
-        assert!(end(dir, Some("00000000")).is_err());
+        assert!(end(dir, "00000000").is_err());
         files::write(dir.join("a.bundle"), "former", Access::PRIVATE).expect("written");
-        end(dir, Some(&receipt(&change.id))).expect("ended");
+        end(dir, &receipt(&change.id, false)).expect("ended");
         assert!(bundles(dir).expect("listed").is_empty());
 
         let kept = Kept::read(dir).expect("read");
@@ -434,7 +430,8 @@ mod tests {
         }
         run(dir, ALL).expect("begun");
         assert!(contents(dir) != before);
-        end(dir, None).expect("cancelled");
+        let change = Change::read(&dir.join("rotation/a.rotation")).expect("a file");
+        end(dir, &receipt(&change.id, true)).expect("cancelled");
         assert!(contents(dir) == before);
     }
 }

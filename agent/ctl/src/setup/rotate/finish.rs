@@ -2,29 +2,30 @@
 
 use super::change::{Change, STAGED, receipt};
 use super::progress::{self, Here};
-use super::{backups, passwords, trust, turn};
+use super::{backups, passwords, prepare, trust, turn};
 use crate::access::cluster::Cluster;
 use crate::args::EtcdOutage;
 use crate::error::{CtlResult, says};
 use crate::say;
 use crate::setup::files;
 use proto::dcs::hosts::Rotation;
+use std::path::Path;
 
 /// Finishes or cancels on this host. The last host completes the rotation.
-pub async fn finish(cancels: bool, outage: EtcdOutage) -> CtlResult<()> {
+pub async fn finish(cancels: bool, file: Option<&Path>, outage: EtcdOutage) -> CtlResult<()> {
     let here = Here::open()?;
     let cluster = here.cluster().await?;
+    if let Some(file) = file {
+        prepare::announce(&here, &cluster, &Change::read(file)?).await?;
+    }
     let step = async || steps(&here, &cluster.read_again().await?, cancels, outage).await;
     let rotation = turn::during(&cluster, &here.me, step).await?;
     say!("Success: {} has finished.", here.me.name);
-    let argument = match rotation.is_cancelled {
-        true => String::from("--cancel"),
-        false => receipt(&rotation.id),
-    };
+    let receipt = receipt(&rotation.id, rotation.is_cancelled);
     match progress::lacking(&cluster, &rotation.finished).filter(|_| !rotation.is_complete) {
         Some(others) => say!("Next, run this step on {others}."),
         None => say!(
-            "Next, run where you keep the directory: gardenctl rotate end {} {argument}",
+            "Next, run where you keep the directory: gardenctl rotate end {} {receipt}",
             cluster.scope
         ),
     }

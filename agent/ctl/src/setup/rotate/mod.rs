@@ -45,8 +45,12 @@ pub async fn rotate(args: &Rotate) -> CtlResult<()> {
         RotateStep::Begin(args) => directory::begin(args),
         RotateStep::Prepare { file, outage } => prepare::prepare(file, *outage).await,
         RotateStep::Switch { force } => switch::switch(force.force).await,
-        RotateStep::Finish { cancel, outage } => finish::finish(*cancel, *outage).await,
-        RotateStep::End { dir, receipt, .. } => directory::end(dir, receipt.as_deref()),
+        RotateStep::Finish {
+            cancel,
+            file,
+            outage,
+        } => finish::finish(*cancel, file.as_deref(), *outage).await,
+        RotateStep::End { dir, receipt } => directory::end(dir, receipt),
         RotateStep::Save { dir } => save::save(dir).await,
     }
 }

@@ -87,6 +87,16 @@ async fn steps(
     progress::note(cluster, &change.id, &here.me, |it| &mut it.prepared).await
 }
 
+/// Tells the cluster of a rotation that no host has prepared, so that it can be cancelled.
+pub async fn announce(here: &Here, cluster: &Cluster, change: &Change) -> CtlResult<()> {
+    must_be_for(here, change)?;
+    let unless_known = |hosts: &mut Hosts| match &hosts.rotation {
+        Some(known) if known.id == change.id => Ok(()),
+        _ => enter(hosts, change),
+    };
+    roster::update(cluster, unless_known).await.map(drop)
+}
+
 /// Makes this rotation the cluster's, unless it has another one.
 fn enter(hosts: &mut Hosts, change: &Change) -> CtlResult<()> {
     let last = hosts.rotation.clone().unwrap_or_default();
@@ -108,8 +118,7 @@ fn enter(hosts: &mut Hosts, change: &Change) -> CtlResult<()> {
     Ok(())
 }
 
-/// Fails unless the file is for this host, and from the directory that has this host's secrets.
-fn check_host(here: &Here, change: &Change) -> CtlResult<()> {
+fn must_be_for(here: &Here, change: &Change) -> CtlResult<()> {
     let scope = here.session.scope_or(None)?;
     if (&change.host, change.scope.as_str()) != (&here.me, scope) {
         return says(
@@ -120,6 +129,12 @@ fn check_host(here: &Here, change: &Change) -> CtlResult<()> {
             "nothing was changed. Use this host's own file",
         );
     }
+    Ok(())
+}
+
+/// Fails unless the file is for this host, and from the directory that has this host's secrets.
+fn check_host(here: &Here, change: &Change) -> CtlResult<()> {
+    must_be_for(here, change)?;
     let mut has_authority = change.former_authority.is_none();
     for authority in change
         .former_authority
