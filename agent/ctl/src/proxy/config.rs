@@ -254,7 +254,8 @@ pub fn with_pooled_port(text: &str) -> Result<String, String> {
 listen {POOLED}
     bind {everywhere}:{PORT}
     balance first
-    stick-table type integer size 1
+    # It has one entry, but each connection needs room for another until it is established.
+    stick-table type integer size 2k
     stick on int(1)
     retries 2
     option redispatch 1
