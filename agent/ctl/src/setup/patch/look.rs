@@ -79,7 +79,9 @@ pub async fn cluster_unrest(
     if let Some(why) = member_unrest(cluster, me) {
         return Some(why);
     }
-    *goal = goal.or(cluster.leader_member()?.1.xlog_location);
+    // After a failover or a restore, the leader itself may be behind the earlier goal.
+    let position = cluster.leader_member()?.1.xlog_location;
+    *goal = goal.filter(|it| Some(*it) <= position).or(position);
     let mut standbys = cluster.standbys();
     let behind =
         standbys.find_map(|(name, _)| wait::behind(cluster, name, *goal, |it| it.xlog_location));

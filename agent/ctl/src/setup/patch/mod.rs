@@ -202,7 +202,8 @@ struct Day<'d> {
     goal: Option<Lsn>,
     free_since: Option<Instant>,
     is_drained: bool,
-    /// This run has taken the turn and has restarted nothing, so a failure need not stop the other hosts.
+    /// This host has the turn, and has restarted nothing since it found the cluster healthy. So a failure need not stop
+    /// the other hosts.
     is_untouched: bool,
 }
 
@@ -211,6 +212,7 @@ impl Day<'_> {
         let mut is_checked = false;
         loop {
             let (step, seen) = self.await_step().await?;
+            self.is_untouched = seen.situation.holder == Holder::Me;
             // This check takes seconds, so the step is then chosen again.
             if !is_checked && matches!(step, Step::HandOver | Step::Drain | Step::Do(_)) {
                 self.refuse_last_stop(&seen).await?;
@@ -358,7 +360,7 @@ impl Day<'_> {
         files::write(look::SAME_BOOT, "", Access::PUBLIC)?;
         let txn = Turn::take(me, running.map(|unit| unit.name.clone()).collect());
         // The next check shows the result of a write that etcd has not confirmed.
-        self.is_untouched = self.done.is_empty();
+        self.is_untouched = true;
         match seen.cluster.commit(&txn).await {
             Ok(true) => say!("==> it is the turn of {me}"),
             Ok(false) => self.is_untouched = false,
