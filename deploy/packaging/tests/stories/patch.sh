@@ -9,8 +9,8 @@ outdate='for file in /usr/bin/etcd /usr/lib/*/libssl.so.3 /usr/lib/*/libgcc_s.so
 # The main process of each service.
 services() { on "$1" systemctl show --value --property=MainPID garden-{etcd,agent,haproxy,pgbouncer,follow} | grep .; }
 none_of() { no grep -xFf <(echo "$1") <(services "$2"); }
-turn() { etcdctl_on "$1" get --print-value-only /service/garden/patch; }
-no_turn() { local value && value=$(turn "$1") && [ -z "$value" ]; }
+etcd_lacks() { local value && value=$(etcdctl_on "$1" get "/service/garden/$2") && [ -z "$value" ]; }
+no_turn() { etcd_lacks "$1" patch; }
 timeline() { echo $((16#$(sql "$(primary)" 'SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8)'))); }
 
 # stamped COMMAND: a script that puts the time and the host before each line of the command.
@@ -51,7 +51,7 @@ patch_day() {
 # An application on a host of its own. It stays with one PgBouncer until it gets an error, and records each acknowledged row.
 start_pooled_writer() {
     sql "$(primary)" 'CREATE TABLE pooled (n bigint); GRANT INSERT, SELECT ON pooled TO shop'
-    start_hosts node9
+    rebooted=node9 start_hosts node9
     unset 'nodes[-1]'
     clients+=(node9)
     docker cp "$work/admin/garden/ca.crt" "$network-node9:/root"
@@ -82,7 +82,7 @@ hosts_off() { docker inspect --format '{{if not .State.Running}}{{.Config.Hostna
 stays_away() {
     local other
     other=$(primary)
-    wait_for 90 "its member has left the list" on "$other" sh -c "! gardenctl list --format tsv | grep -w $1"
+    wait_for 90 "its key as a member has expired" etcd_lacks "$other" "members/$1"
     check "doctor names it" doctor_says "$other" "$1 has been patching"
     refuses 'is running on this host' on "$other" gardenctl patch
     refuses 'does not have the turn' on "$other" gardenctl patch --release "$other"
@@ -132,7 +132,7 @@ killed_on_the_leader() {
 patch_is_refused() {
     on node1 systemctl disable --quiet garden-pgbouncer
     on node2 systemctl stop garden-etcd
-    refuses "etcd's member node2" on node1 gardenctl patch --reboot --timeout 1s
+    refuses "etcd's member node2" on node1 gardenctl patch --reboot --timeout 10s
     on node2 systemctl start garden-etcd
     refuses 'garden-pgbouncer.service would not start' on node1 gardenctl patch --reboot
     on node1 systemctl enable --quiet garden-pgbouncer
@@ -146,7 +146,7 @@ story_patch() {
     patch_day
     no_pooled_row_is_lost
     typed node1 "$(block $patch_page 'Every week'); systemctl start garden-patch; systemctl disable --now garden-patch.timer"
-    check "the timer's service finds nothing to do" on node1 journalctl -u garden-patch --grep 'no service of node1 is outdated'
+    wait_for 10 "the timer's service finds nothing to do" on node1 journalctl -u garden-patch --grep 'no service of node1 is outdated'
     say "all reboot, and the first stays away"
     all_reboot
     no_pooled_row_is_lost

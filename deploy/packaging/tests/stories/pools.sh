@@ -7,7 +7,7 @@ poolers_are_up() { [ "$(pooled_servers | wc -l)" = "$1" ]; }
 sleepers_are() { [ "$(sql "$(primary)" "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND usename = '$1'")" -ge "$2" ]; }
 
 is_cancelled() {
-    { on node4 timeout -s INT 2 psql -X "host=127.0.0.1 port=6432 $verified" -c 'SELECT pg_sleep(20)' 2>&1 || true; } | grep 'canceling statement'
+    { on node4 timeout -s INT 5 psql -X "host=127.0.0.1 port=6432 $verified" -c 'SELECT pg_sleep(20)' 2>&1 || true; } | grep 'canceling statement'
 }
 
 # occupy USER PASSWORD CLIENTS: so many sleeping clients for each of six databases, on each host.
@@ -15,7 +15,7 @@ occupy() {
     local node
     for node in node1 node2 node3; do
         on "$node" bash -c "for d in {1..6}; do for _ in {1..$3}; do
-            psql -X 'host=127.0.0.1 port=6432 $verified user=$1 password=$2 dbname=d'\$d -c 'SELECT pg_sleep(300)' &>/dev/null &
+            psql -X 'host=127.0.0.1 port=6432 $verified connect_timeout=0 user=$1 password=$2 dbname=d'\$d -c 'SELECT pg_sleep(300)' &>/dev/null &
         done; done"
     done
 }

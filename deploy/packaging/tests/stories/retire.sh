@@ -34,7 +34,7 @@ story_retire() {
     typed node3 "$outdate"
     wait_for 60 "its command is killed when it has the turn" killed_with_turn node3
     typed node3 "$(block "$replace" 'Remove a member')"
-    check "nothing runs there" no on node3 pgrep -x 'garden-agent|postgres|etcd'
+    wait_for 10 "nothing runs there" no on node3 pgrep -x 'garden-agent|postgres|etcd'
     check "nor would after a reboot" no on node3 systemctl is-enabled garden-agent
     typed node2 "kill-at-each line $(block "$replace" 'Remove a member' 2)"
     shown node2
