@@ -2,7 +2,7 @@
 //! It takes no part in the cluster, so the guardian does not supervise it.
 
 use super::{Programs, create_private};
-use crate::postgres::conf::{escape, hba};
+use crate::postgres::conf::{escape, hba, without_missing_include};
 use crate::postgres::tool::Tool;
 use crate::postgres::{fetch_wal, pgdata};
 use anyhow::{Result, bail};
@@ -118,7 +118,10 @@ impl Private {
             "include_if_exists '{}'",
             escape(&included.to_string_lossy())
         );
-        fs::write(&self.config_file, format!("{include}\n{lines}\n"))?;
+        // The backup may be from a host with a `custom_conf`. PostgreSQL reports a file that cannot be read.
+        let text = fs::read_to_string(&included).unwrap_or_default();
+        let base = without_missing_include(&text).unwrap_or(&include);
+        fs::write(&self.config_file, format!("{base}\n{lines}\n"))?;
         Ok(self)
     }
 

@@ -16,7 +16,7 @@ pub(crate) mod units;
 
 pub use super::pgdata::main_file;
 pub(crate) use own_archive::is_supplied;
-pub(crate) use text::escape;
+pub(crate) use text::{escape, without_missing_include};
 pub(super) use text::{replace_include, restore_include};
 
 use super::connect::{self, ConninfoKind, same_number};

@@ -79,6 +79,12 @@ pub(super) fn includes_missing_file(text: &str) -> bool {
         .is_some_and(|file| file.is_absolute() && matches!(file.try_exists(), Ok(false)))
 }
 
+/// The settings of such a file without its include; `None` for any other file.
+pub(crate) fn without_missing_include(text: &str) -> Option<&str> {
+    let (_, settings) = text.strip_prefix(HEADER)?.split_once('\n')?;
+    includes_missing_file(text).then_some(settings)
+}
+
 /// The content of `postgresql.conf`.
 pub(super) fn render(pg: &PostgresConfig, server: &Settings, recovery: &Settings) -> String {
     let mut text = String::from(HEADER);
@@ -139,6 +145,17 @@ mod tests {
         assert_eq!(escape("it's"), "it''s");
         assert_eq!(escape("a\\b\nc\0"), "a\\\\b\\nc");
         assert_eq!(include_line("a'b.conf"), "include 'a''b.conf'");
+    }
+
+    #[test]
+    fn only_an_include_that_this_machine_lacks_is_left_out() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let file = dir.path().join("tuning.conf");
+        let include = include_line(&file.to_string_lossy());
+        let text = format!("{HEADER}{include}\nwork_mem = '1MB'\n");
+        assert_eq!(without_missing_include(&text), Some("work_mem = '1MB'\n"));
+        std::fs::write(&file, "").expect("written");
+        assert_eq!(without_missing_include(&text), None);
     }
 
     proptest! {
