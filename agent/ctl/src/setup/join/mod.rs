@@ -124,7 +124,7 @@ async fn check(bundle: &mut Bundle, attempt: Attempt) -> CtlResult<Checked> {
     let trial = Trial::new(bundle, !is_new)?;
     let client = trial.client(bundle)?;
     if attempt == Attempt::Corrected {
-        restore::must_be_open(&client).await?;
+        restore::must_be_open()?;
     }
     let mut succession = None;
     if bundle.restores() {

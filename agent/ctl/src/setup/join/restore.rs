@@ -168,7 +168,9 @@ pub async fn must_be_possible(
         );
     }
     match survey::output(&mut command)? {
-        _ if backups::begun(client).await.is_some() => {}
+        _ if backups::begun(client).await.is_some() => {
+            prose!("Another member has begun the restore, with the options of its own bundle.");
+        }
         Ok(plan) => plan.lines().for_each(|line| prose!("{line}")),
         Err(why) => {
             return says(
@@ -180,10 +182,11 @@ pub async fn must_be_possible(
     Ok(())
 }
 
-/// Fails unless the options of a restore may still be replaced on a host that has joined.
-pub async fn must_be_open(client: &EtcdClient) -> CtlResult<()> {
+/// Fails unless the options of a restore may still be replaced on a host that has joined. Only its own data counts:
+/// the first host that gets the new options begins the restore, and the others must still be able to follow.
+pub fn must_be_open() -> CtlResult<()> {
     let dir = host::local_config()?.data_dir().unwrap_or_default();
-    if files::entries(dir)?.is_empty() && backups::begun(client).await.is_none() {
+    if files::entries(dir)?.is_empty() {
         return Ok(());
     }
     says(

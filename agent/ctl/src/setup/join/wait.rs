@@ -119,7 +119,7 @@ fn stopped(units: &[&str]) -> CtlResult<Option<String>> {
             );
             let log = systemd::demand(
                 "journalctl",
-                &["--quiet", "--output=cat", "--lines=5", &run],
+                &["--quiet", "--output=cat", "--lines=10", &run],
             )?;
             return lists(
                 format!("this host is set up, but {unit} has failed:"),
