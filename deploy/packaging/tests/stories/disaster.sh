@@ -1,6 +1,8 @@
 # shellcheck shell=bash disable=SC2154,SC2317 # test-hosts sets the variables, and calls most functions indirectly
 # Loses all hosts, and restores them with the commands of the page.
 lost=how-to/lost-all-hosts.md spare=node4=10.0.0.4,node5=10.0.0.5,node6=10.0.0.6
+# With its data in memory, a host would seem to have lost the volume of Debian's own cluster.
+rebooted+=' node6 node7'
 
 addresses() { printf '%s\n' "${nodes[@]/#node/10.0.0.}" | paste -sd ,; }
 
@@ -27,7 +29,9 @@ start_writer() {
     # shellcheck disable=SC2016 # for that shell
     on client bash -c 'until [ -e /admin/enough ]; do
         cat /admin/garden/ca.crt /admin/garden/*/ca.crt >/tmp/ca.crt 2>/dev/null
-        row=$(psql -XAtq "$(cat /admin/target)" -c "INSERT INTO ledger VALUES ($((++n))) RETURNING n" -c "SELECT count(*) FROM pg_stat_replication" | xargs)
+        n=$((n + 1))
+        row=$(timeout 60 psql -XAtq -v ON_ERROR_STOP=1 "$(cat /admin/target)" -c "INSERT INTO ledger VALUES ($n) RETURNING n" \
+            -c "SELECT count(*) FROM pg_stat_replication WHERE application_name LIKE \$\$node%\$\$" | xargs)
         [ -z "$row" ] || echo "$row $EPOCHREALTIME"; sleep 0.5; done' >"$work/acknowledged" 2>"$work/refused" &
     writer=$!
     : >"$work/given-up"
@@ -56,11 +60,12 @@ no_row_is_lost() {
 lose_all_hosts() {
     local since=$EPOCHREALTIME leader file
     leader=$(primary)
-    file=$(sql "$leader" 'SELECT pg_walfile_name(pg_switch_wal())')
+    file=$(sql "$leader" 'SELECT pg_walfile_name(pg_switch_wal() - 1)')
     wait_for 60 "the WAL is archived" sh -c "find '$work/backups' -name '$file-*' | grep ."
     writer_continues
     lose "${nodes[@]}"
     give_up_since "$since"
+    lost_at=$(date -u '+%F %T')
 }
 
 # restore_hosts HEADING HOSTS [OPTION...]: the hosts in `nodes` follow the page.
@@ -75,6 +80,13 @@ restore_hosts() {
     check "no commit was acknowledged without a standby" no grep -E '^[0-9]+ 0 ' <(tail -n +$((before + 1)) "$work/acknowledged")
 }
 
+period_begins_before() {
+    local from
+    from=$(on "${nodes[0]}" gardenctl backup list | tr -s ' \n' ' ' | grep -oP 'restorable from \K\S+ \S+')
+    echo "$from"
+    [[ -n $from && $from < $1 ]]
+}
+
 # has_old_protections BACKUP: a backup from before the loss.
 has_old_protections() {
     local host=${nodes[0]}
@@ -85,6 +97,7 @@ has_old_protections() {
     check "the backups are proved" on "$host" gardenctl backup verify
     check "the earlier backup has stayed" on "$host" sh -c "gardenctl backup list | tee /dev/stderr | grep -F '$1'"
     tail -n 12 "$work/last" | sed 's/^/        /'
+    check "the restorable period begins before the loss at $lost_at" period_begins_before "$lost_at"
     check "doctor finds no failure" on "$host" gardenctl doctor
     grep -E 'WARN' "$work/last" || true
 }
@@ -105,7 +118,7 @@ production() {
     on node1 gardenctl edit-config --force -p work_mem=77MB >/dev/null
 }
 
-repository_state() { (cd "$work/backups" && find . \( -name '*.history' -o -name garden.json \) -exec md5sum {} + | sort); }
+repository_state() { (cd "$work/backups" && find . -type f \( -name '*.history' -o -name garden.json \) -exec md5sum {} + | sort); }
 
 rehearse() {
     local production=("${nodes[@]}") rows
@@ -164,7 +177,7 @@ story_disaster() {
     typed node3 "kill-at-each rename gardenctl init $members --restore-from garden --old-cluster-is-gone"
     tail -n 1 "$work/node3"
     on node3 tar -c --remove-files garden | tar -C "$work/admin" -x
-    on node1 systemctl stop garden-agent
+    wait_for 120 "the other host has failed, too" on node1 systemctl is-failed garden-agent
     for node in "${nodes[@]}"; do give "$node"; done
     # shellcheck disable=SC2016 # for that shell
     on_all 'at=line; [ $HOSTNAME != node1 ] || at=rename; kill-at-each $at gardenctl join $HOSTNAME.bundle'

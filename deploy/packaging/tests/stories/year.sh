@@ -18,7 +18,7 @@ restore_to_a_time() {
     ask 'DROP TABLE orders'
     typed node2 "yes | $(block $page "$heading" | sed "s/'.*'/'$(date -u -d "@$time" '+%F %T.%6N+00')'/")"
     give_up_since "$time"
-    check "the dropped table is back" ask 'TABLE orders'
+    wait_for 30 "the dropped table is back" ask 'TABLE orders'
     typed node2 "$(block $page "$heading" 2)"
 }
 
