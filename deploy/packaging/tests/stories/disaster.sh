@@ -75,7 +75,7 @@ restore_hosts() {
     admin "$(block $lost "$1" | sed "s/$spare/$2/") ${*:3}"
     aim_writer
     join_all $lost
-    shown "${nodes[0]}" | grep -v 'Get:\|==>\|npack\|etting up'
+    shown "${nodes[0]}" | sed -n '/In the repository/,$ { /==>/!p }'
     no_row_is_lost
     check "no commit was acknowledged without a standby" no grep -E '^[0-9]+ 0 ' <(tail -n +$((before + 1)) "$work/acknowledged")
 }
