@@ -18,6 +18,8 @@ use garden_backup::contents::Contents;
 use garden_backup::ownership::Claim;
 use garden_client::etcd::EtcdClient;
 use jiff::Timestamp;
+use proto::config::MODE_KEY;
+use proto::core::judge::defaults;
 use proto::dcs::hosts::Host;
 use proto::dcs::{ClusterView, Compare, JoinedRecord, Key, Op, Snapshot, Txn};
 use proto::ids::MemberName;
@@ -113,6 +115,8 @@ pub fn complete(bundle: &mut Bundle, contents: &Contents) -> CtlResult<()> {
              cluster. The new one gets that of `init`. The member that restores leaves the former one in \
              DATA_DIR.garden/restored-settings.json",
         );
+        // The leader would write this default only after the first commits.
+        set(&mut bundle.config, "/bootstrap/dcs", MODE_KEY, defaults::MODE);
         return Ok(());
     };
     let (config, notes) =
@@ -199,7 +203,6 @@ pub fn must_be_open() -> CtlResult<()> {
 mod tests {
     use super::*;
     use crate::setup::names;
-    use proto::core::judge::defaults;
     use proto::dcs::Entry;
 
     fn apply(snapshot: &mut Snapshot, key: &Key, value: &str) {

@@ -192,7 +192,7 @@ async fn create(
     let state = ConfState {
         as_primary: true,
         bootstrap_rules: method.is_some(),
-        sync_names: Some(String::new()),
+        sync_names: Some(first_names(job, bootstrap)),
         custom_recovery,
         keep_existing_recovery: keeps,
         pauses_at_target,
@@ -205,6 +205,15 @@ async fn create(
         started => started?,
     }
     after_start(job, config, bootstrap).await
+}
+
+/// The first `synchronous_standby_names`. The applications of restored data are waiting, and commit as soon as they can log
+/// in, so strict mode must be in force before the leader's rules have run.
+fn first_names(job: &JobCx, bootstrap: &BootstrapConfig) -> String {
+    let is_restored = bootstrap.method.iter().any(|method| method.recovers);
+    let names = job.shared.conf_state(false, &Upstream::None).sync_names;
+    let is_strict = job.ctx().cluster().synchronous_mode_strict;
+    names.filter(|_| is_restored && is_strict).unwrap_or_default()
 }
 
 /// Whether the recovery settings that the method has written end in a pause, which is PostgreSQL's default.
@@ -236,7 +245,7 @@ async fn real_rules(
     };
     let state = ConfState {
         as_primary: true,
-        sync_names: Some(String::new()),
+        sync_names: Some(first_names(job, bootstrap)),
         ..ConfState::default()
     };
     if method.recovery_conf.is_some() || method.keep_existing_recovery_conf {

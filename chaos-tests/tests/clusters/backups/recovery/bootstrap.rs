@@ -96,6 +96,20 @@ fn a_custom_method_does_not_take_an_error_of_the_archive_for_its_end() {
     });
 }
 
+/// The script runs when clients can first log in.
+#[test]
+fn strict_mode_is_in_force_before_a_restored_server_admits_clients() {
+    cluster_test("bootstrap_strict", async {
+        let cluster = start(Setup::Agents, 2).await?;
+        archive(whole(&cluster).await?).await?;
+        let script = r#"sh -c 'psql -XAtc "SHOW synchronous_standby_names" "$0" | grep .'"#;
+        let dcs = json!({"synchronous_mode": "quorum", "synchronous_mode_strict": true});
+        let bootstrap = json!({"method": "backup", "dcs": dcs, "post_bootstrap": script});
+        begin_again(&cluster, bootstrap).await?;
+        order(whole(&cluster).await?, 1).await.map(drop)
+    });
+}
+
 /// The `post_bootstrap` in the first bundle below this directory.
 fn post_bootstrap(dir: &Path) -> Result<Value> {
     let mut bundle: Value = serde_json::from_slice(&std::fs::read(dir.join("node1.bundle"))?)?;
