@@ -114,6 +114,17 @@ fn a_new_cluster_writes_sync_only_when_commits_wait() {
     }
 }
 
+/// Here the standbys' keys return to an emptied etcd before the leader's, which says where "local" is.
+#[test]
+fn a_leader_whose_own_key_is_missing_keeps_strict_local_only() {
+    let plan = Plan::of_seed(2_054_977).with_sites(1).with_switchover(3);
+    assert!(
+        plan.shape.preset == Some(LOCAL_ONLY) && plan.shape.strict,
+        "the seed has another plan"
+    );
+    assert_eq!(run(&plan, &mut Nursery::default(), false).failed, None);
+}
+
 /// Random schedules, all in two sites. `SIM_FROM` and `SIM_RUNS` select others.
 #[test]
 fn random_schedules_pass() {

@@ -13,7 +13,7 @@ use crate::ids::{MemberName, STRICT_PLACEHOLDER};
 pub struct Sites<'a> {
     view: &'a ClusterView,
     config: &'a ClusterConfig,
-    /// The leader's site.
+    /// The leader's site. Empty while etcd has no word of the leader, as after a loss of its data.
     pub home: &'a str,
 }
 
@@ -30,13 +30,18 @@ impl<'a> Sites<'a> {
             CrossSite::Balanced => config.synchronous_mode == SyncMode::On,
             _ => config.is_synchronous(),
         };
-        let home = site_of(view, leader.as_str()).filter(|_| applies)?;
-        Some(Self { view, config, home })
+        let sites = |home| Self { view, config, home };
+        let found = match published(view, leader.as_str()) {
+            Some(site) => site.map(sites),
+            // Guarantee S25: an unknown site is not a missing one, so no standby is wanted until the leader's key is back.
+            None => Some(sites("")).filter(Self::is_binding),
+        };
+        found.filter(|_| applies)
     }
 
     /// Whether the standby is known to be in another site.
     pub fn is_remote(&self, standby: &str) -> bool {
-        site_of(self.view, standby).is_some_and(|site| site != self.home)
+        site_of(self.view, standby).is_some_and(|site| site != self.home && !self.home.is_empty())
     }
 
     /// The site of the standby, if it has one.
@@ -166,16 +171,20 @@ pub fn applies_setting(member: &MemberRecord) -> bool {
     major.and_then(|major| major.parse::<u32>().ok()) >= Some(5)
 }
 
-/// The site that a member publishes, or had published when its key disappeared.
 fn site_of<'v>(view: &'v ClusterView, member: &str) -> Option<&'v str> {
+    published(view, member).flatten()
+}
+
+/// The site that a member publishes, or had published when its key disappeared; `None` if etcd does not know the member.
+fn published<'v>(view: &'v ClusterView, member: &str) -> Option<Option<&'v str>> {
     let mut keys = view.members.iter();
     // A key that cannot be read has no address, and says nothing.
     match keys.find(|(name, key)| name.same_standby(member) && key.record.api_url.is_some()) {
-        Some((_, key)) => key.record.site.as_deref(),
+        Some((_, key)) => Some(key.record.site.as_deref()),
         None => {
             let mut joined = view.joined.as_ref()?.members.iter();
             let (_, known) = joined.find(|(name, _)| name.same_standby(member))?;
-            known.site.as_deref()
+            Some(known.site.as_deref())
         }
     }
 }
