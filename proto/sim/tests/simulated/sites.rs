@@ -119,7 +119,7 @@ fn a_new_cluster_writes_sync_only_when_commits_wait() {
 fn a_leader_whose_own_key_is_missing_keeps_strict_local_only() {
     let plan = Plan::of_seed(2_054_977).with_sites(1).with_switchover(3);
     assert!(
-        plan.shape.preset == Some(LOCAL_ONLY) && plan.shape.strict,
+        plan.shape.preset == Some(&LOCAL_ONLY) && plan.shape.strict,
         "the seed has another plan"
     );
     assert_eq!(run(&plan, &mut Nursery::default(), false).failed, None);
