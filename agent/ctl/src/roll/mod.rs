@@ -19,6 +19,7 @@ pub use single::{drain, hand_over, refuse_last_stop};
 
 use crate::access::cluster::Cluster;
 use crate::access::session::Session;
+use crate::access::turn::Turn;
 use crate::args::Roll;
 use crate::error::{CtlResult, declined, lists, says};
 use crate::output::console::confirm;
@@ -37,6 +38,7 @@ pub async fn roll(session: &Session, args: Roll) -> CtlResult<()> {
     let name = args.cluster_name.as_deref();
     let cluster = session.cluster_or(name, args.group).await?;
     refuse_now(&cluster)?;
+    refuse_in_turn(&cluster)?;
     let only = args.members.as_slice();
     refuse_unknown(&cluster, only)?;
     let limit = Duration::from_secs(args.timeout);
@@ -65,6 +67,7 @@ pub async fn roll(session: &Session, args: Roll) -> CtlResult<()> {
         cluster,
     };
     for (index, step) in plan.steps.iter().enumerate() {
+        refuse_in_turn(&run.cluster.read_again().await?)?;
         say!("[{}/{}] {step}", index + 1, plan.steps.len());
         run.carry_out(step).await?;
     }
@@ -142,6 +145,14 @@ async fn planned(
         }
     }
     Ok((cluster, plan))
+}
+
+/// A host that has the turn may stop its member at any moment, and a second one must not be down then.
+fn refuse_in_turn(cluster: &Cluster) -> CtlResult<()> {
+    match Turn::read(cluster).or_else(|why| says(why, ""))? {
+        Some(turn) => says(turn.describe(), format!("repeat the command later. {}", turn.advice())),
+        None => Ok(()),
+    }
 }
 
 fn refuse_unknown(cluster: &Cluster, names: &[String]) -> CtlResult<()> {

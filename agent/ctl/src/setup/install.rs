@@ -257,9 +257,11 @@ fn put_agent(config: &str, expects_etcd: bool) -> CtlResult<()> {
 }
 
 fn uninstall() -> CtlResult<()> {
-    // The package's follower would only report that HAProxy is gone.
-    if systemd::is_in_use(FOLLOW_UNIT.name)? {
-        systemd::systemctl(&["disable", "--now", FOLLOW_UNIT.name])?;
+    // These units of the package would only report that the others are gone.
+    for unit in [FOLLOW_UNIT.name, "garden-patch.timer"] {
+        if systemd::is_in_use(unit)? {
+            systemd::systemctl(&["disable", "--now", unit])?;
+        }
     }
     // The agent stops first, because it needs etcd and the proxies to hand over. The package owns its unit, so the
     // drop-in shows whether `join` or `install` has set it up.

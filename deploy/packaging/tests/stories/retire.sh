@@ -33,6 +33,7 @@ story_retire() {
     say "a host leaves in the middle of its patch day"
     typed node3 "$outdate"
     wait_for 60 "its command is killed when it has the turn" killed_with_turn node3
+    refuses 'node3 has been patching' on node2 gardenctl roll --all --force
     typed node3 "$(block "$replace" 'Remove a member')"
     wait_for 10 "nothing runs there" no on node3 pgrep -x 'garden-agent|postgres|etcd'
     check "nor would after a reboot" no on node3 systemctl is-enabled garden-agent

@@ -116,7 +116,12 @@ pub fn complete(bundle: &mut Bundle, contents: &Contents) -> CtlResult<()> {
              DATA_DIR.garden/restored-settings.json",
         );
         // The leader would write this default only after the first commits.
-        set(&mut bundle.config, "/bootstrap/dcs", MODE_KEY, defaults::MODE);
+        set(
+            &mut bundle.config,
+            "/bootstrap/dcs",
+            MODE_KEY,
+            defaults::MODE,
+        );
         return Ok(());
     };
     let (config, notes) =
