@@ -240,8 +240,11 @@ class Smoke:
         version = self.sql(f"select version from storage.objects where bucket_id = '{BUCKET}'")
         self.request("POST", path, PNG, headers={"Content-Type": "image/png", "x-upsert": "true"})
         script = 'cd "$FILE_STORAGE_BACKEND_PATH" && grep -rqsF "$0" deletions && find "$GLOBAL_S3_BUCKET/$TENANT_ID/$1" -type f | grep -qF "$0"'
-        if subprocess.run(["docker", "exec", self.options.storage, "sh", "-c", script, version, BUCKET], check=False).returncode:
-            print(f"    warning: the deletions of this version of Storage are not delayed, {risk}; see STORAGE_IMAGE and NODE_OPTIONS", flush=True)
+        try:
+            result = subprocess.run(["docker", "exec", self.options.storage, "sh", "-c", script, version, BUCKET], check=False, timeout=60)
+        except subprocess.TimeoutExpired as error:
+            raise Failure("Storage's container does not respond") from error
+        expect(result.returncode == 0, f"the deletions of this version of Storage are not delayed, {risk}; see STORAGE_IMAGE and NODE_OPTIONS")
 
     def old_file(self) -> str:
         """Tries several files, because the old server may have lost some itself."""

@@ -75,8 +75,8 @@ overwrites() {
     quiet_changes_of_leader
     reports 'deleted 0 files' "$stack/scripts/purge-files"
     wait_for 300 "overwritten files are gone after a minute" only_listed_files_remain
-    [[ $("$stack/scripts/smoke") != *'not delayed'* ]] || die "the smoke test warns although deletions are delayed"
-    without_delay reports 'Storage are not delayed' "$stack/scripts/smoke"
+    quietly "$stack/scripts/smoke"
+    without_delay reports 'FAILED: the deletions of this version of Storage are not delayed' "$stack/scripts/smoke" --wait 30
 }
 
 in_bucket() { curl -fsS --aws-sigv4 aws:amz:us-east-1:s3 --user anybody:anything -H 'x-amz-content-sha256: UNSIGNED-PAYLOAD' "${@:2}" "$bucket_url/uploads$1"; }

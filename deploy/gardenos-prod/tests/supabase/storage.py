@@ -51,10 +51,10 @@ class Bucket:
 
 
 class Volume:
-    """Files on the disk. They are deleted as in Storage, through Node's fs/promises.rm, so that NODE_OPTIONS applies."""
+    """Files on the disk. They are deleted as in Storage, through Node's fs/promises.unlink, so that NODE_OPTIONS applies."""
 
     SCRIPT = """require('node:readline').createInterface({ input: process.stdin }).on('line', (path) =>
-        require('node:fs/promises').rm(path, { recursive: true, force: true }).then(() => console.log()))"""
+        require('node:fs/promises').unlink(path).catch((error) => { if (error.code !== 'ENOENT') throw error }).then(() => console.log()))"""
 
     def __init__(self) -> None:
         self.node = subprocess.Popen(["node", "-e", self.SCRIPT], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
