@@ -10,12 +10,15 @@ is_cancelled() {
     { on node4 timeout -s INT 5 psql -X "host=127.0.0.1 port=6432 $verified" -c 'SELECT pg_sleep(20)' 2>&1 || true; } | grep 'canceling statement'
 }
 
-# occupy USER PASSWORD CLIENTS: so many sleeping clients for each of six databases, on each host.
+# occupy USER PASSWORD CLIENTS: so many sleeping clients for each of six databases, on each host. So many logins at once can
+# time out, so each is repeated.
 occupy() {
     local node
     for node in node1 node2 node3; do
         on "$node" bash -c "for d in {1..6}; do for _ in {1..$3}; do
-            psql -X 'host=127.0.0.1 port=6432 $verified connect_timeout=0 user=$1 password=$2 dbname=d'\$d -c 'SELECT pg_sleep(300)' &>/dev/null &
+            until psql -X 'host=127.0.0.1 port=6432 $verified connect_timeout=0 user=$1 password=$2 dbname=d'\$d -c 'SELECT pg_sleep(300)'; do
+                sleep 10
+            done &>/dev/null &
         done; done"
     done
 }
