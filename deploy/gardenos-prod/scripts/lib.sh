@@ -26,6 +26,9 @@ die() {
     exit 1
 }
 
+# at_most COUNT ARGUMENT...: a script must not do its work while it ignores an argument such as --dry-run.
+at_most() { [ $# -le $(($1 + 1)) ] || die "unknown argument ${*:$1+2:1}; see --help"; }
+
 need_root() {
     [ "$(id -u)" -eq 0 ] || die "this script must run as root, to assign files to the containers' group"
 }
