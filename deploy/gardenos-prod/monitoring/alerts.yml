@@ -1,5 +1,6 @@
 # Alert rules for what only this stack has: HAProxy's limits for each server and address, and PostgreSQL's exporter.
 # The rules for the agents, HAProxy and etcd are in deploy/monitoring.
+# The stack has no Alertmanager, so they appear only on Prometheus' page: see docs/gardenos/recover.md.
 groups:
 - name: gardenos-haproxy
   rules:

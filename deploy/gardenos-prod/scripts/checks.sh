@@ -161,8 +161,8 @@ each_finding() {
     local result check text is_explained=no
     while IFS=$'\t' read -r result check text; do
         case $result,$check in
-            # A pause, a lost standby or etcd member, and a failed backup are only warnings of doctor.
-            FAIL,* | WARN,leader | WARN,standbys | WARN,replication | WARN,etcd | WARN,backups | WARN,archive)
+            # A pause, a lost standby or etcd member, a failed backup and a disk that fills up are only warnings of doctor.
+            FAIL,* | WARN,leader | WARN,standbys | WARN,replication | WARN,etcd | WARN,backups | WARN,archive | WARN,machines)
                 "$1" doctor "$result" "$check" "$text"
                 is_explained=yes
                 ;;

@@ -55,6 +55,7 @@ mistakes_checks() {
     warned SMTP_USER somebody
     warned STORAGE_S3_BUCKET files
     warned COMPOSE_PROFILES supabase
+    warned COMPOSE_PROFILES etcd3,monitoring
     configure
     ! grep '^warning' "$work/configure.log" || die "the template's settings get a warning"
     GARDENOS_ENV=$work/not-made "$stack/scripts/prepare" --help >"$work/help"

@@ -229,7 +229,8 @@ class Watch(unittest.TestCase):
     def test_findings_stop_the_heartbeat_and_are_left_to_the_agents(self):
         self.start()
         for row, status in [(("FAIL", "client path", "refused"), 1), (("WARN", "leader", "paused"), 0), (("WARN", "backups", "failed"), 0),
-                            (("WARN", "etcd", "etcd-3 is lost"), 0), (("SKIP", "logins", "no response"), 1)]:
+                            (("WARN", "etcd", "etcd-3 is lost"), 0), (("WARN", "machines", "only 9 GB left"), 0),
+                            (("SKIP", "logins", "no response"), 1)]:
             self.doctor(row, status=status)
             self.assertIn(row[2], self.expect(beat=False))
         self.doctor(("WARN", "certificates", "expires in 20 days"), ("SKIP", "sites", "does not apply"))
