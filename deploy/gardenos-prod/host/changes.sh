@@ -2,13 +2,15 @@
 # Lists what stops working with the move, or must be changed, before anything is done.
 # shellcheck disable=SC2153,SC2154 # from the other files that `deploy` sources
 
+# database_changes: lines that begin with a tab are details, which only the file has.
 database_changes() {
-    in_old_databases jobs extensions failing changes
-    old_admin "select format('the database %I has the locale %s; the stack''s en_US.UTF-8 can change the sort order', datname, datcollate)
-        from pg_database where not datistemplate and datcollate !~* '^en_US.utf-?8'"
+    in_old_databases jobs extensions failing changes || die "cannot read what the move changes in the old databases"
+    queries locales | old_facts postgres -v "own=$(setting_or POSTGRES_DB postgres)" -v "names=$(old_databases)"
     old_settings other-settings
     [[ ,$LEAVE_OUT, != *,_supabase,* ]] || echo "the database _supabase (analytics and Supavisor) is not moved"
-    old_admin "select format('the role %I cannot log in until it gets a new password: its old one is MD5', rolname) from pg_authid where rolcanlogin and rolpassword like 'md5%'
+    old_admin "select 'these roles cannot log in until they get a new password, because the old one is MD5: ' || string_agg(quote_ident(rolname), ', ' order by rolname)
+            from pg_authid where rolcanlogin and rolpassword like 'md5%' having count(*) > 0
+        union all select format('the tablespace %I is not moved, only its contents', spcname) from pg_tablespace where spcname !~ '^pg_'
         union all select 'REST accepts an update or delete without a filter, because safeupdate is not available' from pg_db_role_setting where setconfig::text ~ 'safeupdate'"
 }
 
@@ -41,9 +43,22 @@ auth_changes() {
             echo "$name is not copied, because of its quotation marks: set it in docker-compose.override.yml"
         elif is_further "$name" && [[ ${old_value[$name]} =~ ^https?://([^./]+(/|$)|host\.docker\.internal|.*/functions/v1/) ]]; then
             echo "$name names a service of the old Supabase, which the new Auth cannot reach: change it in auth.env"
-        elif [[ $name =~ ^(GOTRUE_JWT_KEYS|PGRST_DB_(PRE_REQUEST|AGGREGATES_ENABLED))$ && -n ${old_value[$name]#'[]'} ]]; then
-            echo "$name is not copied: set it in docker-compose.override.yml"
         fi
+    done
+}
+
+# missing_services: what the old Supabase has, and the stack does not. `main` is Supabase's router of Edge Functions.
+missing_services() {
+    local pair dir names keys=${old_value[GOTRUE_JWT_KEYS]:-}
+    if dir=$(docker container inspect -f '{{range .Mounts}}{{if eq .Destination "/home/deno/functions"}}{{.Source}}{{end}}{{end}}' supabase-edge-functions 2>/dev/null); then
+        names=$([ ! -d "$dir" ] || find "$dir" -mindepth 1 -maxdepth 1 -type d ! -name main ! -name '[._]*' -printf '%f\n' | sort | awk '
+            NR <= 8 { printf "%s%s", NR == 1 ? ": " : ", ", $0 } END { if (NR > 8) printf " and %d more", NR - 8 }')
+        echo "the stack has no Edge Functions, so calls of /functions/v1 fail, also those of webhooks and jobs$names"
+    fi
+    [ -z "${keys#'[]'}" ] ||
+        echo "the old Auth's signing keys (GOTRUE_JWT_KEYS) are not moved. The stack signs only with JWT_SECRET, so it rejects the tokens that they have signed, and a backend that verifies with Auth's public keys rejects all users"
+    for pair in 'pooler=Supavisor; the profile pgbouncer provides a pooler' 'analytics=analytics, so Studio shows no logs'; do
+        ! docker container inspect "supabase-${pair%%=*}" >/dev/null 2>&1 || echo "the stack has no ${pair#*=}"
     done
 }
 
@@ -53,9 +68,8 @@ service_changes() {
         value=$(setting "${pair%=*}")
         [ "${old_value[${pair#*=}]:-$value}" = "$value" ] || echo "${pair%=*} is '$value', and the old service has '${old_value[${pair#*=}]}'"
     done
-    for pair in 'edge-functions=Edge Functions (/functions/v1)' 'pooler=Supavisor; the profile pgbouncer provides a pooler' 'analytics=analytics, so Studio shows no logs'; do
-        ! docker container inspect "supabase-${pair%%=*}" >/dev/null 2>&1 || echo "the stack has no ${pair#*=}"
-    done
+    dropped_settings
+    missing_services
     [ "$OLD_FILES" != none ] || echo "uploaded files are not copied (--old-files none)"
 }
 
@@ -73,12 +87,13 @@ or add those lines, without indentation, to deploy/gardenos-prod/accepted-differ
 
 # list_changes: fails if the move must not continue. It works on a copy of the settings, as the step `settings` will leave them.
 list_changes() {
-    local installed=$settings
+    local installed=$settings details=${received%/*}/gardenos-changes.txt
     local settings=$received/preview
     {
         if [ -e "$installed" ]; then cp "$installed" "$settings"; else first_settings "$received/settings"; fi
         [ -e "$stack/auth.env" ] || copy_service_settings "$received/preview-auth"
         public_ports
+        [ -n "$(setting POSTGRES_DB)" ] || set_setting POSTGRES_DB "$(application_database </dev/null)"
     } >/dev/null
     read_old_services
     echo "==> with the move, the following stops working or must be changed:"
@@ -89,7 +104,12 @@ list_changes() {
             auth_changes
             service_changes
         fi
-    } | sed 's/^/    - /'
+    } >"$received/changes"
+    sed '/^\t/d; s/^/    - /' "$received/changes"
+    # A dry run creates no directory. Unlike a redirection, mv follows no link that another user has left there.
+    mv -T "$received/changes" "$details"
+    about_pigsty "${LEAVE_OUT:-}" | awk 'NF {print "    " $0}'
+    echo "    the complete list is in $details on the server"
     check_dependents
     check_new_users
 }

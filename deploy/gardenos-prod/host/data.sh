@@ -27,7 +27,7 @@ queries() {
 }
 
 # old_facts DATABASE [OPTIONS], new_facts CONTAINER DATABASE [OPTIONS]: run the queries on standard input.
-old_facts() { old_options="$old_options $text_options" old psql -XAtq -v ON_ERROR_STOP=1 -v "leave_out=${LEAVE_OUT:-}" -d "$1" "${@:2}" -f -; }
+old_facts() { old_options="$old_options $text_options" old psql -XAtq -v ON_ERROR_STOP=1 -v "leave_out=${LEAVE_OUT:-}" -v "major=${major:-}" -d "$1" "${@:2}" -f -; }
 new_facts() { quiet="$quiet $text_options" target_script "$1" "$2" -v leave_out= "${@:3}"; }
 
 # old_settings NAME: runs that query after settings.sql. text_options would hide the server's values, and so might the
@@ -68,11 +68,12 @@ all_old_facts() {
     in_old_databases extensions definitions "$@"
 }
 
-# check_dependents: fails if --leave-out would take away data, or something that protects it.
+# check_dependents: fails if --leave-out would take away data, or something that protects it, or if an object cannot be restored.
 check_dependents() {
-    local found
-    found=$(in_old_databases extensions refusals) || die "cannot read what depends on the extensions of --leave-out"
-    [ -z "$found" ] || die "$found"$'\n'"Change or drop each of these objects in the old database, or add the extension to the image (docs/gardenos/move.md)"
+    local found major=${PG_MAJOR:-15}
+    [ "${keep_unlogged:-no}" = no ] || major=''
+    found=$(in_old_databases jobs extensions failing refusals) || die "cannot read what depends on the extensions of --leave-out"
+    [ -z "$found" ] || die "$found"$'\n'"Change or drop each of these objects in the old database, or add the extension to the image (docs/gardenos/move.md)$(about_pigsty "${LEAVE_OUT:-}")"
 }
 
 # ---- dump ------------------------------------------------------------------------------------------------

@@ -13,6 +13,13 @@ moved_with() {
     done 6< <(old_databases)
 }
 
+# about_pigsty EXTENSIONS: if they include pg_net or the vault, prints how to get these, on further lines of a message.
+about_pigsty() {
+    [[ ,$1, =~ ,(pg_net|supabase_vault), ]] || return 0
+    printf '\n%s' "Pigsty, a third party, packages pg_net and the vault. To build the image with its packages, add these settings (docs/gardenos/parts.md):" \
+        '    BUILD_ARGUMENTS=PIGSTY=yes' '    CUSTOM_EXTENSIONS=pg_net,supabase_vault'
+}
+
 # old_vault_key: prints the old vault's root key, by the program from which the old server has it.
 old_vault_key() {
     local program

@@ -43,6 +43,7 @@ about_extensions() {
     # Misspelt names are not repeated.
     omitted=$({ LEAVE_OUT='' missing_extensions '' && echo _supabase; } | tr , '\n' | grep -xFf <(tr , '\n' <<<"${LEAVE_OUT:-}") | paste -sd , || true)
     printf 'the old databases use extensions that the new servers do not have: %s. To omit them and their data (such as the secrets of the vault), add --leave-out %s' "$1" "${omitted:+$omitted,}$1"
+    about_pigsty "$1"
 }
 
 # old_rows TABLE: prints the number of rows in the tables of this name in all old databases.

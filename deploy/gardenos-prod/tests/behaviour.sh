@@ -191,10 +191,14 @@ list_only_databases() {
         copy_service_settings() { :; }
         public_ports() { :; }
         read_old_services() { :; }
+        application_database() { echo postgres; }
         address_changes() { :; }
     }
     WITHOUT_SUPABASE=yes list_changes
 }
+
+# details_of LIST: prints the name of the file with the details.
+details_of() { sed -n 's/.*the complete list is in \(.*\) on the server$/\1/p' "$1"; }
 
 dependents_are_omitted() {
     local name
@@ -214,7 +218,7 @@ dependents_are_omitted() {
     move
     for name in 'function public.next_mail()' 'function public."Send it"(' 'index public.by_queue' 'materialized view public.sent' 'view public.last_sent' \
         'type public.envelope' 'type public.letters' 'function queue.own()'; do
-        grep -F "$name" "$work/changes.log" | grep -q 'is omitted, because it needs tcn' || die "the list of changes does not name the $name"
+        grep -F "$name" "$(details_of "$work/changes.log")" | grep -q 'is omitted, because it needs tcn' || die "the list of changes does not name the $name"
         grep -qF "$name" "$work/compare.log" || die "the comparison does not name the $name"
     done
     [ "$(in_new postgres "select next_mail(1), obj_description('next_mail'::regproc), body from mails")" = '1|kept|a' ] || die "more than the dependents is omitted"

@@ -8,7 +8,7 @@ members as (
 edges(classid, objid, refclassid, refobjid) as (
     select classid, objid, refclassid, refobjid from pg_depend where objsubid = 0 or objid not in (select oid from pg_class where relkind in ('r', 'p'))
     union all select refclassid, refobjid, classid, objid from pg_depend where deptype = 'i' and (objsubid, refobjsubid) = (0, 0)),
--- What DROP EXTENSION … CASCADE would remove, except the columns of tables.
+-- What DROP EXTENSION with CASCADE would remove, except the columns of tables.
 lost(classid, objid, extname) as (
     select 'pg_extension'::regclass::oid, oid, extname::text from gone
     union select e.classid, e.objid, extname from lost join edges e on (refclassid, refobjid) = (lost.classid, lost.objid)),
