@@ -257,7 +257,7 @@ services:
     <<: *service
     container_name: gardenos-auth-prod
     profiles: [supabase, auth]
-    image: ${AUTH_IMAGE:-supabase/gotrue:v2.196.0}
+    image: ${AUTH_IMAGE:-supabase/gotrue:v2.198.0}
     # Auth migrates its schema at startup, and exits if that fails.
     depends_on: {haproxy: {condition: service_healthy}}
     networks: [services]
@@ -311,7 +311,7 @@ services:
     <<: *service
     container_name: gardenos-rest-prod
     profiles: [supabase, rest]
-    image: ${REST_IMAGE:-postgrest/postgrest:v14.17}
+    image: ${REST_IMAGE:-postgrest/postgrest:v14.18}
     depends_on: {haproxy: {condition: service_healthy}}
     networks: [services]
     environment:
@@ -344,7 +344,7 @@ services:
     # The first label of the host name selects the tenant, so the gateway must use this name too.
     container_name: realtime-dev.gardenos-realtime-prod
     profiles: [supabase, realtime]
-    image: ${REALTIME_IMAGE:-supabase/realtime:v2.134.10}
+    image: ${REALTIME_IMAGE:-supabase/realtime:v2.148.3}
     depends_on: {haproxy: {condition: service_healthy}}
     networks: [services]
     env_file: [./runtime/env/realtime.env]
@@ -376,7 +376,7 @@ services:
     <<: *service
     container_name: gardenos-storage-prod
     profiles: [supabase, storage]
-    image: ${STORAGE_IMAGE:-supabase/storage-api:v1.74.0}
+    image: ${STORAGE_IMAGE:-supabase/storage-api:v1.89.12}
     depends_on: {haproxy: {condition: service_healthy}, imgproxy: {condition: service_started}}
     networks: [services]
     env_file: [./runtime/env/storage.env]
@@ -409,7 +409,7 @@ services:
     <<: *service
     container_name: gardenos-imgproxy-prod
     profiles: [supabase, storage]
-    image: ${IMGPROXY_IMAGE:-darthsim/imgproxy:v3.31.4}
+    image: ${IMGPROXY_IMAGE:-darthsim/imgproxy:v4.0.21}
     networks: [services]
     environment:
       IMGPROXY_BIND: ":5001"
@@ -432,7 +432,7 @@ services:
     <<: *service
     container_name: gardenos-meta-prod
     profiles: [supabase, meta, studio]
-    image: ${META_IMAGE:-supabase/postgres-meta:v0.99.0}
+    image: ${META_IMAGE:-supabase/postgres-meta:v0.100.0}
     depends_on: {haproxy: {condition: service_healthy}}
     networks: [services]
     env_file: [./runtime/env/meta.env]
@@ -460,7 +460,7 @@ services:
     <<: *service
     container_name: gardenos-studio-prod
     profiles: [supabase, studio]
-    image: ${STUDIO_IMAGE:-supabase/studio:2026.09.07-sha-7996410}
+    image: ${STUDIO_IMAGE:-supabase/studio:2026.11.02-sha-a05e7ec}
     # Studio needs meta only to serve pages, so a slow meta must not block the startup.
     depends_on: [meta]
     networks: [services]

@@ -158,6 +158,7 @@ check() {
         check_undo
     elif [ "$MODE" != rollback ]; then
         if moving && old_admin '' 2>/dev/null; then
+            check_versions
             check_signups
             check_extensions
             check_files

@@ -107,6 +107,7 @@ questions() {
             ask_about_backups
             ask_about_sign_ups
             ask_about_new_tables
+            ask_about_migration
             ask_about_unlogged
             ;;
     esac

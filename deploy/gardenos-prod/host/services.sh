@@ -61,8 +61,37 @@ copy_service_settings() {
         if [ -z "$(setting SMTP_HOST)" ] && [[ ${old_value[GOTRUE_SMTP_HOST]:-} == *.* ]]; then
             for name in SMTP_{PORT,USER,PASS,ADMIN_EMAIL,SENDER_NAME,HOST}; do copy_setting "$name" "GOTRUE_$name"; done
         fi
+        # Backends may check the issuer. It is only a name, so it need not be reachable.
+        [ -z "${old_value[GOTRUE_JWT_ISSUER]:-}" ] || auth_line GOTRUE_JWT_ISSUER || true
         for name in $(old_names); do if is_further "$name"; then auth_line "$name" || true; fi; done
     } >"$1.new"
     mv "$1.new" "$1"
     say "copied the settings of the old Auth, REST and Storage to .env.production and auth.env"
+}
+
+# The variables that connect a service to the others, or to its files. The stack has its own values for them.
+wiring='GOTRUE_(API_(HOST|PORT)|DB_DATABASE_URL|JWT_SECRET|SMTP_\w+|\w+_REDIRECT_URI)|API_EXTERNAL_URL'
+wiring+='|PGRST_(DB_URI|DB_USE_LEGACY_GUCS|JWT_SECRET|APP_SETTINGS_JWT_EXP|(ADMIN_)?SERVER_(HOST|PORT))'
+wiring+='|DB_(HOST|PORT|USER|PASSWORD|NAME|ENC_KEY)|(API|METRICS|AUTH)_JWT_SECRET|SECRET_KEY_BASE|(SUPABASE_)?(ANON|SERVICE|PUBLISHABLE|SECRET)_KEY'
+wiring+='|DATABASE_URL|(POSTGREST|IMGPROXY|STORAGE_PUBLIC|SUPABASE|SUPABASE_PUBLIC|STUDIO_PG_META)_URL|STORAGE_BACKEND|FILE_STORAGE_BACKEND_PATH'
+wiring+='|GLOBAL_S3_BUCKET|TENANT_ID|REGION|PG_META_(PORT|DB_(HOST|PORT|NAME|USER|PASSWORD)|CRYPTO_KEY)|CRYPTO_KEY|HOSTNAME|POSTGRES_\w+'
+
+# is_kept NAME VALUE: whether the variable is copied or replaced, or has the same value in the Compose file.
+is_kept() {
+    [[ -z ${2#'[]'} || $1 =~ ^($wiring|GOTRUE_JWT_ISSUER)$ || " ${service_settings[*]} " == *"=$1 "* ]] ||
+        { [ -n "${old_value[$1]:-}" ] && is_further "$1"; } ||
+        grep -qxF -e "      $1: $2" -e "      $1: \"$2\"" "$here/../docker-compose.yml"
+}
+
+# dropped_settings: prints a line for each old service that loses settings. Values are not shown, because they may be secrets.
+dropped_settings() {
+    local name image pair names format='{{range .Config.Env}}{{.}}{{"\x00"}}{{end}}'
+    for name in supabase-{auth,rest,storage,imgproxy,meta,studio} realtime-dev.supabase-realtime; do
+        image=$(docker container inspect -f '{{.Image}}' "$name" 2>/dev/null) || continue
+        names=''
+        while IFS= read -rd '' pair; do
+            is_kept "${pair%%=*}" "${pair#*=}" || names+="${names:+, }${pair%%=*}"
+        done < <(comm -z -23 <(docker container inspect -f "$format" "$name" | sort -z) <(docker image inspect -f "$format" "$image" | sort -z))
+        [ -z "$names" ] || echo "these settings of $name are not copied; set those that you need in docker-compose.override.yml: $names"
+    done
 }

@@ -148,6 +148,7 @@ step_supabase() {
     [ "$WITHOUT_SUPABASE" = no ] || { say "left out: --without-supabase" && return; }
     mapfile -t supabase < <(supabase_services)
     copy_files
+    back_up_before_migration
     say "starting ${supabase[*]}"
     up "${supabase[@]}"
     for service in "${supabase[@]}"; do

@@ -83,6 +83,7 @@ check_undo() {
     while read -r service name id; do
         docker image inspect "$id" >/dev/null 2>&1 || finding "the previous image of $service, $name ($id), has been removed: bring it back with docker load"
     done <"$previous/containers"
+    check_previous_storage
     [ "$bad" -eq 0 ] || return 0
     merge_owners_files "$merged"
     local settings=$merged/.env.production

@@ -90,8 +90,8 @@ stand_ins() {
     [ "$(wc -l <"$work/supabase-images")" = 7 ] || die "the compose file does not have Supabase's seven images"
     while read -r service image; do
         service=${service,,} user=65534
-        # Of the real images, Storage runs as root, to write to its volume, and so does Realtime's entrypoint.
-        case $service in storage | realtime) user=0 ;; esac
+        # Of the real images, Storage runs as root, to write to its volume.
+        [ "$service" != storage ] || user=0
         if ! docker image inspect "$image" >/dev/null 2>&1 || stands_in "$image"; then
             docker commit --change "ENV STAND_IN=$service" --change "LABEL gardenos.stands-in-for=$service" --change "USER $user" \
                 "$container" "$image" >/dev/null || die "cannot create the stand-in for $image"

@@ -19,7 +19,7 @@ spec:
         securityContext: {runAsUser: 65534, allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
         resources: {requests: {cpu: 50m, memory: 256Mi}}
         envFrom: [{secretRef: {name: realtime-env}}]
-        # The steps of the image's entrypoint, which needs root.
+        # The steps of the image's entrypoint, which needs root in earlier versions.
         command:
         - bash
         - -ec

@@ -4,7 +4,6 @@ import base64
 import contextlib
 import hashlib
 import json
-import os
 import random
 import struct
 import sys
@@ -65,9 +64,7 @@ class Realtime(Service):
         self.joined = {}
 
     def run_entrypoint(self, program):
-        """The image's entrypoint uses sudo to run the programs `migrate` and `realtime`, and then starts `server`."""
-        if program == "stand-in" and os.geteuid() != 0:
-            sys.exit("sudo: the entrypoint needs root")
+        """The image's entrypoint runs the programs `migrate` and `realtime`, and then starts `server`."""
         if program not in ("realtime", "server"):
             self.database.run("create table if not exists tenants(external_id text primary key, jwt_secret text)",
                               before=[(env["DB_AFTER_CONNECT_QUERY"],)])
