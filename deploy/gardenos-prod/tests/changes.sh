@@ -59,7 +59,7 @@ users_of_failing_functions_are_named() {
         create schema extensions; create function extensions.apply_pg_net_grants() returns void language plpgsql as 'begin perform queue.send(null); end';
         create function extensions.own() returns void language plpgsql as 'begin perform queue.send(null); exception when others then null; end'"
     ASK=yes MODE=deploy list_only_databases >"$work/changes.log"
-    has "$work/changes.log" 'queries of public.notes' 'extensions.own() fails, possibly without an error,'
+    has "$work/changes.log" 'queries of public.notes' 'extensions.own() fails, possibly without an error,' '3 functions, 1 job, 1 other object, 2 policies, 1 table, 1 view'
     has "$(details_of "$work/changes.log")" 'queries of public.notes (policy own)' 'queries of public.remarks (policy visible)' 'the view public.tokens' \
         'the function public.first_token()' 'the pg_cron job 7' 'writes to public.visits (trigger rare)'
     lacks "$(details_of "$work/changes.log")" 'apply_pg_net_grants|quiet'

@@ -27,8 +27,8 @@ groups as (select rank, heading, count(*) as n from items group by 1, 2),
 changes(rank, subject, place, step, detail, sentence) as (
     select 0, '', 0::bigint, 0::bigint, false, format('SIGN-UPS FAIL, because the %s uses %s', name, origins) from sign_ups
     union all select 1, '', 0, 0, false, 'these extensions are omitted, with their data: ' || string_agg(extname, ', ' order by extname) from gone
-    union all select 2, missing, 0, 0, false, format('without %s, these fail: %s. The cause is in %s functions or jobs, above all:', missing, counts, n)
-        from totals join (select missing, count(*) as n from causes group by 1) c using (missing) where n > 3
+    union all select 2, missing, 0, 0, false, format('without %s, these fail: %s', missing, counts) || case when n > 3 then format('. The cause is in %s functions or jobs, above all:', n) else '' end
+        from totals join (select missing, count(*) as n, max(cardinality(objects)) as most from causes group by 1) c using (missing) where n > 3 or most > 3
     union all select 2, missing, place, 0, place > 3, format('%s fails,%s because it uses %s', regexp_replace(caller_name, '\(.{24,}\)$', '(...)'), silent, origins[1])
             || coalesce(case when cardinality(objects) = 1 and objects[1] like 'the %' then ', and so does ' else ', and so do ' end || objects[1], '')
             || case when cardinality(objects) > 1 then format(' and %s more', cardinality(objects) - 1) else '' end from causes
