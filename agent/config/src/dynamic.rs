@@ -354,7 +354,7 @@ mod tests {
             (
                 json!({"garden": {"fence_ms": "long"}}),
                 json!({"garden": {}}),
-                "garden.fence_ms: expected a whole number",
+                "garden.fence_ms: expected whole milliseconds, such as 500 or 2s",
             ),
         ] {
             let (mut document, mut expected) = (patch.clone(), kept);

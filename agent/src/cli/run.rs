@@ -47,18 +47,9 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
             Ok(()) => Exit::Success.into(),
             Err(err) => failure(&*err),
         },
-        Invocation::Survey => match super::survey::main() {
-            Ok(()) => Exit::Success.into(),
-            Err(err) => failure(&*err),
-        },
-        Invocation::Staging(args) => match super::clone::main(&args) {
-            Ok(()) => Exit::Success.into(),
-            Err(err) => failure(&*err),
-        },
-        Invocation::Recover(args) => match super::recover::main(&args) {
-            Ok(()) => Exit::Success.into(),
-            Err(err) => failure(&*err),
-        },
+        Invocation::Survey => ended(super::survey::main()),
+        Invocation::Staging(args) => ended(super::clone::main(&args)),
+        Invocation::Recover(args) => ended(super::recover::main(&args)),
         Invocation::Replay(file) => replay(&file),
         Invocation::Version(line) => {
             println!("{line}");
@@ -96,6 +87,11 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
             &env::capture(),
         )),
     }
+}
+
+/// The status of a command that has printed its own output.
+fn ended(outcome: anyhow::Result<()>) -> ExitCode {
+    outcome.map_or_else(|err| failure(&*err), |()| Exit::Success.into())
 }
 
 /// `--validate-config`.

@@ -50,7 +50,8 @@ auth_changes() {
 # missing_services: what the old Supabase has, and the stack does not. `main` is Supabase's router of Edge Functions.
 missing_services() {
     local pair dir names keys=${old_value[GOTRUE_JWT_KEYS]:-}
-    if dir=$(docker container inspect -f '{{range .Mounts}}{{if eq .Destination "/home/deno/functions"}}{{.Source}}{{end}}{{end}}' supabase-edge-functions 2>/dev/null); then
+    if dir=$(docker container inspect -f '{{range .Mounts}}{{println .Destination .Source}}{{end}}' supabase-edge-functions 2>/dev/null); then
+        dir=$(sed -n 's|^[^ ]*/deno/functions ||p' <<<"$dir")
         names=$([ ! -d "$dir" ] || find "$dir" -mindepth 1 -maxdepth 1 -type d ! -name main ! -name '[._]*' -printf '%f\n' | sort | awk '
             NR <= 8 { printf "%s%s", NR == 1 ? ": " : ", ", $0 } END { if (NR > 8) printf " and %d more", NR - 8 }')
         echo "the stack has no Edge Functions, so calls of /functions/v1 fail, also those of webhooks and jobs$names"

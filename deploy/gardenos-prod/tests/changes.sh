@@ -133,7 +133,7 @@ old_services_are_named() {
     mkdir -p "$work"/functions/{main,_shared,send-mail,'stripe hook'}
     touch "$work"/functions/{main,send-mail,'stripe hook'}/index.ts
     # shellcheck disable=SC2016 # hidden from shellcheck, as in extensions.sh
-    eval 'docker() { [ "${*: -1}" = "$container" ] && echo "$work/functions"; }'
+    eval 'docker() { [ "${*: -1}" = "$container" ] && echo "/var/deno/functions $work/functions"; }'
     container=supabase-edge-functions missing_services >"$work/changes.log"
     has "$work/changes.log" 'Edge Functions' 'send-mail, stripe hook' 'signing keys'
     lacks "$work/changes.log" 'main|_shared|private'

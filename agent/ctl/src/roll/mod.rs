@@ -150,7 +150,10 @@ async fn planned(
 /// A host that has the turn may stop its member at any moment, and a second one must not be down then.
 fn refuse_in_turn(cluster: &Cluster) -> CtlResult<()> {
     match Turn::read(cluster).or_else(|why| says(why, ""))? {
-        Some(turn) => says(turn.describe(), format!("repeat the command later. {}", turn.advice())),
+        Some(turn) => says(
+            turn.describe(),
+            format!("repeat the command later. {}", turn.advice()),
+        ),
         None => Ok(()),
     }
 }

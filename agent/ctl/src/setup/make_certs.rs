@@ -2,11 +2,14 @@
 
 use super::authority::{Authority, Certificate, Names, server_names};
 use super::files::{self, Access};
-use super::{names, rotate};
+use super::names;
 use crate::args::MakeCerts;
 use crate::error::{CtlResult, says};
 use crate::say;
 use std::path::Path;
+
+/// The folder that the directory has while `rotate` replaces its secrets.
+pub const ROTATION: &str = "rotation";
 
 /// The file with the names of `--also`, one in each line.
 pub const ALSO: &str = "also";
@@ -14,7 +17,7 @@ pub const ALSO: &str = "also";
 /// Makes the authority if it is missing, and a directory with certificates for each member that has none.
 pub fn make_certs(args: &MakeCerts) -> CtlResult<()> {
     let (dir, hosts) = (&args.dir, names::list(&args.members.join(","))?);
-    rotate::must_be_settled(dir)?;
+    must_be_settled(dir)?;
     let earlier = files::read_if_there(dir.join(ALSO))?.unwrap_or_default();
     let also: Names = names::addresses(&format!("{earlier},{}", args.also.join(",")))?;
     let mut wanted = Vec::new();
@@ -111,6 +114,17 @@ fn authority(dir: &Path) -> CtlResult<Authority> {
     files::rename(&pending, &certificate)?;
     say!("==> made {} and {}", certificate.display(), key.display());
     Ok(authority)
+}
+
+/// Fails between `rotate begin` and `rotate end`, when the directory's authority may not be that of the hosts.
+pub fn must_be_settled(dir: &Path) -> CtlResult<()> {
+    match files::exists(dir.join(ROTATION))? {
+        true => says(
+            format!("the secrets in {} are being replaced", dir.display()),
+            "nothing was changed. Complete that with `gardenctl rotate end` first",
+        ),
+        false => Ok(()),
+    }
 }
 
 #[cfg(test)]

@@ -50,16 +50,12 @@ async fn sessions_left(edit: fn(String) -> String) -> Result<usize> {
     let (member, host) = (cluster.member(0)?, Host::new(&cluster, "")?);
     let admin = session::client(member.postgres_port).await?;
     for database in 0..DATABASES {
-        admin
-            .batch_execute(&format!("CREATE DATABASE d{database}"))
-            .await?;
+        let create = format!("CREATE DATABASE d{database}");
+        admin.batch_execute(&create).await?;
     }
     for user in ["a", "b"] {
-        admin
-            .batch_execute(&format!(
-                "CREATE ROLE {user} LOGIN PASSWORD '{SUPERUSER_PASSWORD}'"
-            ))
-            .await?;
+        let create = format!("CREATE ROLE {user} LOGIN PASSWORD '{SUPERUSER_PASSWORD}'");
+        admin.batch_execute(&create).await?;
     }
     let users = proxy::pgbouncer_users(&[("postgres", SUPERUSER_PASSWORD)]);
     host.write("pgbouncer.users", &users.map_err(anyhow::Error::msg)?)?;

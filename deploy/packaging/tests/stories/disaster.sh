@@ -145,7 +145,7 @@ story_disaster() {
     say "production, and a rehearsal beside it"
     production
     backup=$(newest_backup)
-    cp "$work/admin/garden/node1.bundle" "$work/first.bundle"
+    cp "$work/admin/garden/node1.bundle" "$work"
     rm "$work"/admin/garden/*.bundle
     rehearse
     kept_is_right
@@ -154,7 +154,7 @@ story_disaster() {
     lose_all_hosts
     fresh_hosts node1 node2 node3
     on_all 'apt-get install ./garden-*.deb'
-    docker cp "$work/first.bundle" "$network-node1:/root/node1.bundle"
+    docker cp "$work/node1.bundle" "$network-node1:/root"
     refuses --restore-from on node1 gardenctl join node1.bundle
     refuses --restore-from on node1 sh -c "gardenctl init $members --backup /mnt/backups; gardenctl join garden/node1.bundle"
     echo wrong >"$work/admin/wrong"

@@ -54,11 +54,11 @@ start_pooled_writer() {
     rebooted=node9 start_hosts node9
     unset 'nodes[-1]'
     clients+=(node9)
-    docker cp "$work/admin/garden/ca.crt" "$network-node9:/root"
+    docker cp "$work/admin/garden/ca.crt" "$network-node9:/srv"
     on node9 systemctl stop postgresql etcd haproxy pgbouncer && docker exec --detach "$network-node9" bash -c 'while sleep 0.1; do
         while echo "INSERT INTO pooled VALUES (${EPOCHREALTIME/./}) RETURNING n;"; do sleep 0.2; done |
             psql -XAtq -v ON_ERROR_STOP=1 "$0" >>/run/acknowledged 2>>/run/errors; done' \
-        "host=10.0.0.1,10.0.0.2,10.0.0.3 port=6432 $verified sslrootcert=/root/ca.crt dbname=postgres connect_timeout=2"
+        "host=10.0.0.1,10.0.0.2,10.0.0.3 port=6432 $verified sslrootcert=/srv/ca.crt dbname=postgres connect_timeout=2"
     pooled_writes_work
 }
 

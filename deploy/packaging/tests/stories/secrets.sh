@@ -38,8 +38,8 @@ change_every_secret() {
     admin "$(of_page $secrets '1. Make' | sed "s|/mnt/backups/2027|${1:-&}|")"
     hand_out_rotation
     # The test's applications read this file. Those with the host's own ca.crt get both authorities in step 2.
-    docker cp "$work/admin/garden/rotation/ca.crt" "$network-${nodes[0]}:/root/both.crt"
-    on "${nodes[0]}" mv both.crt application.crt
+    docker cp "$work/admin/garden/rotation/ca.crt" "$network-${nodes[0]}:/srv"
+    on "${nodes[0]}" mv /srv/ca.crt application.crt
     complete_rotation
     directory_is_right
 }

@@ -10,7 +10,8 @@ use crate::setup::authority::{Authority, HOST_DAYS, secret, server_names};
 use crate::setup::bundle::set;
 use crate::setup::files::{self, Access};
 use crate::setup::kept::{Kept, Login, PASSPHRASE, bundles};
-use crate::setup::{make_certs, names};
+use crate::setup::make_certs::{self, ROTATION};
+use crate::setup::names;
 use crate::{prose, say};
 use garden_config::Location;
 use proto::dcs::hosts::Host;
@@ -19,10 +20,7 @@ use serde_json::json;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// The folder that exists from `begin` to `end`.
-const ROTATION: &str = "rotation";
-
-/// The copy of the kept directory, in that folder.
+/// The copy of the kept directory, in the folder [`ROTATION`].
 const BEFORE: &str = "before";
 
 /// The file with the [`Plan`], in that folder.
@@ -42,17 +40,6 @@ struct Plan {
     authority: Option<(String, String)>,
     passwords: BTreeMap<String, String>,
     backups: Option<Backups>,
-}
-
-/// Fails between `begin` and `end`, when the directory's authority may not be that of the hosts.
-pub fn must_be_settled(dir: &Path) -> CtlResult<()> {
-    match files::exists(dir.join(ROTATION).join(PLAN))? {
-        true => says(
-            format!("the secrets in {} are being replaced", dir.display()),
-            "nothing was changed. Complete that with `gardenctl rotate end` first",
-        ),
-        false => Ok(()),
-    }
 }
 
 /// Makes the new secrets, and the files of the hosts.
@@ -382,7 +369,10 @@ mod tests {
         let change = read();
         run(dir, ALL).expect("repeated");
         assert_eq!(read().id, change.id);
-        assert!(run(dir, "a=10.0.0.1 --passwords").is_err() && must_be_settled(dir).is_err());
+        assert!(
+            run(dir, "a=10.0.0.1 --passwords").is_err()
+                && make_certs::must_be_settled(dir).is_err()
+        );
         assert!(end(dir, "00000000").is_err());
         files::write(dir.join("a.bundle"), "former", Access::PRIVATE).expect("written");
         end(dir, &receipt(&change.id, false)).expect("ended");

@@ -25,7 +25,6 @@ mod trust;
 mod turn;
 
 pub use change::must_not_be_staged;
-pub use directory::must_be_settled;
 pub use switch::follow;
 
 use super::files::failed;

@@ -213,7 +213,9 @@ fn first_names(job: &JobCx, bootstrap: &BootstrapConfig) -> String {
     let is_restored = bootstrap.method.iter().any(|method| method.recovers);
     let names = job.shared.conf_state(false, &Upstream::None).sync_names;
     let is_strict = job.ctx().cluster().synchronous_mode_strict;
-    names.filter(|_| is_restored && is_strict).unwrap_or_default()
+    names
+        .filter(|_| is_restored && is_strict)
+        .unwrap_or_default()
 }
 
 /// Whether the recovery settings that the method has written end in a pause, which is PostgreSQL's default.

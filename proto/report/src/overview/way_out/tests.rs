@@ -278,7 +278,8 @@ fn full_disks_come_first_and_get_no_advice_that_cannot_help() {
         overview
             .problems
             .iter()
-            .all(|problem| problem.command().is_none()),
+            .filter_map(|problem| problem.command())
+            .all(|command| command == "gardenctl release-reserve"),
         "{texts:#?}"
     );
     assert!(matches!(actions(&facts)[..], [Action::FreeSpace(_)]));
