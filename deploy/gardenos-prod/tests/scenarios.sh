@@ -110,7 +110,7 @@ install_docker() {
 
 # A stack of version 0.5.0, with its agent. Sign-ups are open, as they were by default.
 deploy_last_release() {
-    local dir=$work/released released_commit=46bd2a10
+    local dir=$work/released released_commit=46bd2a10 service image
     mkdir -p "$dir"
     git -C "$project" archive "$released_commit" deploy | tar -C "$dir" -x
     cp "$(released_agent)/garden-agent" "$dir"
@@ -118,6 +118,10 @@ deploy_last_release() {
         'COPY deploy/gardenos-prod/postgres /usr/local/share/gardenos' >"$dir/Dockerfile"
     install_docker
     inside docker load -q <"$work/images.tar" >/dev/null
+    # That release names earlier versions of Supabase's images, and the host has no registry.
+    while read -r service image; do
+        inside docker tag "$image" "$(sed -n "s/^ *image: \${${service}_IMAGE:-\(.*\)}$/\1/p" "$dir/deploy/gardenos-prod/docker-compose.yml")" </dev/null
+    done < <([ "${#without[@]}" -gt 0 ] || cat "$work/supabase-images")
     inside docker tag gardenos/postgres:15 gardenos/postgres:current </dev/null
     tar -C "$dir" -c Dockerfile garden-agent deploy/gardenos-prod/postgres | inside docker build -q -t gardenos/postgres:15 - >/dev/null
     script=$dir/deploy/deploy-gardenos-prod-to-hetzner.sh succeeds deploy --images '' --sign-ups open
