@@ -76,11 +76,12 @@ wiring+='|DB_(HOST|PORT|USER|PASSWORD|NAME|ENC_KEY)|(API|METRICS|AUTH)_JWT_SECRE
 wiring+='|DATABASE_URL|(POSTGREST|IMGPROXY|STORAGE_PUBLIC|SUPABASE|SUPABASE_PUBLIC|STUDIO_PG_META)_URL|STORAGE_BACKEND|FILE_STORAGE_BACKEND_PATH'
 wiring+='|GLOBAL_S3_BUCKET|TENANT_ID|REGION|PG_META_(PORT|DB_(HOST|PORT|NAME|USER|PASSWORD)|CRYPTO_KEY)|CRYPTO_KEY|HOSTNAME|POSTGRES_\w+'
 
-# is_kept NAME VALUE: whether the variable is copied or replaced, or has the same value in the Compose file.
+# is_kept NAME VALUE: whether the variable is copied or replaced, or has the same value in the Compose file. The value
+# may be a secret, so it stays off command lines.
 is_kept() {
     [[ -z ${2#'[]'} || $1 =~ ^($wiring|GOTRUE_JWT_ISSUER)$ || " ${service_settings[*]} " == *"=$1 "* ]] ||
         { [ -n "${old_value[$1]:-}" ] && is_further "$1"; } ||
-        grep -qxF -e "      $1: $2" -e "      $1: \"$2\"" "$here/../docker-compose.yml"
+        [[ $(<"$here/../docker-compose.yml") =~ $'\n'"      $1: "("$2"|\""$2"\")$'\n' ]]
 }
 
 # dropped_settings: prints a line for each old service that loses settings. Values are not shown, because they may be secrets.

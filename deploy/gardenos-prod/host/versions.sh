@@ -64,8 +64,11 @@ compare_migrations() {
 }
 
 check_versions() {
-    local database log fields
+    local database databases log fields
     database=$(chosen POSTGRES_DB | grep . || application_database </dev/null)
+    databases=$(old_databases) || { finding "the old databases cannot be listed" && return; }
+    # The stack creates a POSTGRES_DB that the old server lacks.
+    grep -qxF -e "$database" <<<"$databases" || return 0
     for log in "${migration_logs[@]}"; do
         read -ra fields <<<"$log"
         if will_start "${fields[0]}"; then compare_migrations "$database" "${fields[@]}"; fi

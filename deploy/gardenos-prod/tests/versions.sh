@@ -9,6 +9,7 @@ versions_checks() {
     deletions_are_delayed
     smoke_needs_the_delay
     comparisons_come_first
+    new_database_has_no_migrations
     issuer_is_copied
     dropped_settings_are_named
     chmod 711 "$work"
@@ -66,6 +67,14 @@ comparisons_come_first() {
     reports $'back_up_before_migration\nsay\nup' called step_supabase supabase_services copy_files back_up_before_migration say up until_true
 }
 
+new_database_has_no_migrations() {
+    local name
+    for name in shop cr crm2; do
+        reports '[bad=0]' on_mock_host 'WITHOUT_SUPABASE=no; old_databases() { printf "%s\n" crm postgres; }; old_sql() { return 2; }
+            echo POSTGRES_DB='"$name"' >"$settings"; check_versions; echo "[bad=$bad]"'
+    done
+}
+
 issuer_is_copied() {
     local issuer
     for issuer in https://api.example.org/auth/v1 http://localhost:8000/auth/v1 supabase; do
@@ -89,12 +98,17 @@ dropped() {
 }
 
 dropped_settings_are_named() {
+    local value
     reports '[]' dropped supabase-auth GOTRUE_{JWT_{AUD=authenticated,ISSUER=i,SECRET=s,EXP=60,KEYS=[]},DB_DATABASE_URL=u,MFA_TOTP_ENROLL_ENABLED=true} API_EXTERNAL_URL=u EMPTY=
     reports ': GOTRUE_JWT_ADMIN_ROLES, GOTRUE_JWT_AUD]' dropped supabase-auth GOTRUE_JWT_{AUD=shop,ADMIN_ROLES=staff}
     reports ': PGRST_OPENAPI_MODE]' dropped supabase-rest PGRST_{DB_SCHEMAS=sales,DB_ANON_ROLE=anon,OPENAPI_MODE=disabled}
     reports ': TENANT_MAX_CONCURRENT_USERS]' dropped realtime-dev.supabase-realtime DB_HOST=db SEED_SELF_HOST=true TENANT_MAX_CONCURRENT_USERS=900
     reports ': WEBHOOK_API_KEY]' dropped supabase-storage FILE_SIZE_LIMIT=1 TENANT_ID=stub WEBHOOK_API_KEY=secret
     reports ': IMGPROXY_MAX_SRC_RESOLUTION]' dropped supabase-imgproxy IMGPROXY_{BIND=:5001,MAX_SRC_RESOLUTION=50}
+    # A line of a value must not be taken for a line of the Compose file.
+    for value in $'key\n' $'first\n\nlast' $'key\nservices:'; do
+        VALUE=$value reports '[dropped]' on_mock_host 'here=$stack/host; is_kept PRIVATE_KEY "$VALUE" || echo "[dropped]"'
+    done
 }
 
 # with_host: the functions of the host between the local servers. `images` has the image of each existing container.
