@@ -89,10 +89,6 @@ x-postgres: &postgres
   # A clean stop includes a checkpoint, a switchover, and a wait for the standbys to receive the WAL.
   stop_grace_period: 120s
   networks: [control, database]
-  environment:
-    # Local backups are meant to share the server's disk. This is not in the nodes' files, because an agent of 0.6.0
-    # reads those during an update, and would stop its backups at a key that it does not know.
-    GARDEN_BACKUP_SAME_DISK: "true"
   shm_size: ${POSTGRES_SHM:-512m}
   # The agent's password file: in memory only.
   tmpfs:

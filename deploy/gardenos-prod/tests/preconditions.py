@@ -15,7 +15,6 @@ import tempfile
 import time
 import unittest
 
-import yaml
 
 project = pathlib.Path(sys.argv[1]).resolve()
 # Node 1 leads. The file `dead` names the containers and pods that do not run, and `streaming` those that the leader lists.
@@ -160,12 +159,6 @@ class Preconditions(unittest.TestCase):
         refused("diff")
         os.truncate(files / "large", 10 * 2**20)
         self.script("backup-files full", 0)
-
-    def test_local_backups_are_no_lasting_finding(self):
-        """It would stop the heartbeat for good, and hide the finding that the repository is full."""
-        services = yaml.safe_load((self.stack / "docker-compose.yml").read_text())["services"]
-        for n in [1, 2, 3]:
-            self.assertEqual(services[f"postgres-{n}"].get("environment", {}).get("GARDEN_BACKUP_SAME_DISK"), "true")
 
     def test_forget_node_needs_the_other_servers(self):
         command = "../../kubernetes/forget-node garden node2"
