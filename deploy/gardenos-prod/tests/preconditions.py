@@ -15,7 +15,6 @@ import tempfile
 import time
 import unittest
 
-
 project = pathlib.Path(sys.argv[1]).resolve()
 # Node 1 leads. The file `dead` names the containers and pods that do not run, and `streaming` those that the leader lists.
 DOCKER = r"""#!/bin/bash
