@@ -124,7 +124,14 @@ struct Inputs {
     interrupt: Signal,
     hangup: Signal,
     alarm: Alarm,
+    /// How many events of etcd have gone before a waiting result or request.
+    overtaken: u8,
 }
+
+/// On an overloaded machine, a round can take longer than the time between two heartbeats. Without this limit, the leader
+/// would then renew its lease for ever, and never learn that a step of its promotion has ended. In the worst case, an event
+/// of etcd waits for one more round.
+const OVERTAKEN_LIMIT: u8 = 2;
 
 /// An event that wakes the HA loop.
 enum Event {
@@ -154,10 +161,13 @@ impl Inputs {
     /// The next input, or [`Event::Tick`] when `wait` has passed. All branches are cancel-safe:
     /// channels and signals keep unread events. `None` when an event source has closed its channel.
     async fn next(&mut self, wait: Duration) -> Option<Event> {
-        tokio::select! {
+        let others_wait =
+            !(self.done.is_empty() && self.postgres.is_empty() && self.rest.is_empty());
+        let etcd_goes_first = !others_wait || self.overtaken < OVERTAKEN_LIMIT;
+        let event = tokio::select! {
             biased;
             event = self.guardian.recv() => event.map(Event::Guardian),
-            event = self.etcd.recv() => event.map(Event::Etcd),
+            event = self.etcd.recv(), if etcd_goes_first => event.map(Event::Etcd),
             _ = self.terminate.recv() => Some(Event::Terminate),
             _ = self.interrupt.recv() => Some(Event::Terminate),
             _ = self.hangup.recv() => Some(Event::Reload),
@@ -165,7 +175,13 @@ impl Inputs {
             event = self.postgres.recv() => event.map(Event::Postgres),
             event = self.rest.recv() => event.map(Event::Rest),
             () = self.alarm.sleep(wait) => Some(Event::Tick),
+        };
+        match event {
+            Some(Event::Etcd(_)) if others_wait => self.overtaken += 1,
+            Some(Event::Done(_) | Event::Postgres(_) | Event::Rest(_)) => self.overtaken = 0,
+            _ => {}
         }
+        event
     }
 }
 
@@ -437,4 +453,41 @@ fn moment() -> proto::fence::Moment {
 fn job_id(counter: &mut u64) -> JobId {
     *counter = counter.wrapping_add(1);
     JobId(*counter)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::signal::unix::{SignalKind, signal};
+
+    #[tokio::test]
+    async fn a_backlog_of_etcd_does_not_hide_the_end_of_a_task() {
+        let ((to_etcd, etcd), (to_postgres, postgres)) = (mpsc::channel(100), mpsc::channel(1));
+        let (guardian, rest, done) = (mpsc::channel(1), mpsc::channel(1), mpsc::channel(1));
+        let unused = || signal(SignalKind::window_change()).expect("a signal");
+        let mut inputs = Inputs {
+            etcd,
+            guardian: guardian.1,
+            postgres,
+            rest: rest.1,
+            done: done.1,
+            terminate: unused(),
+            interrupt: unused(),
+            hangup: unused(),
+            alarm: Alarm::default(),
+            overtaken: 0,
+        };
+        while to_etcd.try_send(EtcdEvent::Alive).is_ok() {}
+        let ended = PgEvent::TaskEnded(
+            proto::core::seen::Task::Configure,
+            proto::core::seen::TaskResult::Done,
+        );
+        assert!(to_postgres.try_send(ended).is_ok());
+        let mut from_postgres = Vec::new();
+        for _ in 0..4 {
+            let event = inputs.next(Duration::from_secs(60)).await;
+            from_postgres.push(matches!(event, Some(Event::Postgres(_))));
+        }
+        assert_eq!(from_postgres, [false, false, true, false]);
+    }
 }

@@ -180,6 +180,7 @@ async fn take_part(
         interrupt,
         hangup,
         alarm: Alarm::default(),
+        overtaken: 0,
     };
     if changed {
         member.reload();
