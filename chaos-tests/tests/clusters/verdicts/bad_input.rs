@@ -124,7 +124,7 @@ fn mistakes_in_the_section_garden_are_validated() {
                 "garden.patience is ignored here: it belongs to the dynamic",
             ),
             (
-                json!({"bootstrap": {"dcs": {"garden": {"patience": "1m"}}}}),
+                json!({"bootstrap": {"dcs": {"garden": {"patience": "1 month"}}}}),
                 1,
                 "bootstrap.dcs.garden.patience: expected",
             ),
