@@ -15,11 +15,23 @@ pub struct StoredSettings {
     pub config: Map<String, Value>,
     /// The URL of each member's REST API, by the member's name.
     pub members: BTreeMap<String, String>,
+    /// Which secrets the leader uses.
+    #[serde(default)]
+    pub secrets: SecretsInUse,
+}
+
+/// Identifies the secrets of `gardenctl init` without revealing them, so that no restore brings back replaced ones.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct SecretsInUse {
+    /// The leader's certificate, in PEM form.
+    pub certificate: Option<String>,
+    /// A hash of the superuser's password, if that is too long to be guessed.
+    pub password: Option<String>,
 }
 
 impl StoredSettings {
     /// `None` while etcd has no usable configuration.
-    pub fn of(view: &ClusterView) -> Option<Self> {
+    pub fn of(view: &ClusterView, secrets: SecretsInUse) -> Option<Self> {
         let listed = view.failsafe.iter().flat_map(|list| &list.members);
         let running = view.members.iter();
         let running = running.filter_map(|(name, it)| Some((name, it.record.api_url.as_ref()?)));
@@ -29,6 +41,7 @@ impl StoredSettings {
             members: BTreeMap::from_iter(
                 members.map(|(name, url)| (name.to_string(), url.clone())),
             ),
+            secrets,
         })
     }
 }

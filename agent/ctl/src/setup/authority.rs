@@ -56,6 +56,18 @@ pub fn secret() -> CtlResult<String> {
     Ok(random::<20>()?.map(|byte| format!("{byte:02x}")).concat())
 }
 
+/// Identifies a random secret without revealing it.
+pub fn fingerprint(secret: &str) -> String {
+    let sum = ring::digest::digest(&ring::digest::SHA256, secret.trim().as_bytes());
+    let bytes = sum.as_ref().iter();
+    bytes.map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Whether the text has the form of a [`secret`], which nobody can guess.
+pub fn is_random(text: &str) -> bool {
+    text.len() >= 32 && text.bytes().all(|it| it.is_ascii_hexdigit())
+}
+
 fn random<const N: usize>() -> CtlResult<[u8; N]> {
     let mut bytes = [0; N];
     SystemRandom::new().fill(&mut bytes).map_err(unusable)?;

@@ -42,6 +42,9 @@ pub struct Bundle {
     pub certs: BTreeMap<String, String>,
     /// Further files that the configuration names, by their names in `/etc/garden-agent`.
     pub files: BTreeMap<String, String>,
+    /// In a restore: the authority and the passwords are not meant to be those of the lost cluster.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_new_secrets: bool,
 }
 
 /// A host's part in etcd.

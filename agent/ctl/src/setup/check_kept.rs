@@ -3,8 +3,9 @@
 use super::authority::secret;
 use super::files::{self, Access};
 use super::host::ETC;
+use super::in_use;
 use super::init::repository;
-use super::kept::Kept;
+use super::kept::{Kept, Login};
 use super::survey::{self, By};
 use crate::args::CheckKept;
 use crate::error::{CtlResult, says};
@@ -38,14 +39,15 @@ pub fn check_kept(args: &CheckKept) -> CtlResult<()> {
     let Some(recency) = survey::recency(&contents) else {
         return says(
             format!(
-                "{place} has no sound backup of cluster {}",
+                "this machine finds no sound backup of cluster {} in {place}",
                 kept.record.name
             ),
-            "check that it is mounted. If the cluster has another repository now, name that with --backup",
+            "check that it is mounted here. If it has another path here, or the cluster has another repository now, name that with --backup",
         );
     };
     prose!("{dir} opens the backups in {place}: {recency}.");
-    kept.authority()?;
+    let password = kept.passwords.get(&Login::Superuser).map(String::as_str);
+    in_use::must_be_current(&contents, &kept.authority()?.pem, password)?;
     say!("Its ca.key belongs to its ca.crt.");
     warn(&contents);
     if args.save {
@@ -53,7 +55,7 @@ pub fn check_kept(args: &CheckKept) -> CtlResult<()> {
         kept.write()?;
         say!("Saved: a restore from {dir} uses this repository.");
     } else if (&kept.record, &kept.files) != (&before.record, &before.files) {
-        prose!("A restore needs the same options, unless you record them with --save.");
+        prose!("If the hosts use these options, too, record them for a restore with --save.");
     }
     Ok(())
 }

@@ -78,6 +78,9 @@ pub struct Record {
     /// `bootstrap.backup`, if the last `init` was a restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<Value>,
+    /// This `init` has made the secrets for its restore, so they are not those of the lost cluster.
+    #[serde(skip)]
+    pub has_new_secrets: bool,
 }
 
 impl Record {

@@ -18,6 +18,7 @@ mod files;
 mod follow;
 mod hba;
 mod host;
+mod in_use;
 mod init;
 mod install;
 mod join;
@@ -34,6 +35,7 @@ mod survey;
 
 pub use check_kept::check_kept;
 pub use follow::follow_cluster;
+pub use in_use::secrets_in_use;
 pub use init::init;
 pub use install::install;
 pub use join::join;

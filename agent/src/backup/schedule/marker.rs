@@ -9,6 +9,7 @@
 use super::job::{Job, Timer};
 use super::{Service, reading};
 use garden_backup::contents::StoredSettings;
+use garden_client::disk;
 use std::time::Duration;
 
 /// The pause after a write, and the longest one after failures.
@@ -70,11 +71,17 @@ impl Service {
         }));
     }
 
-    pub(super) fn store_settings(&mut self) {
+    pub(super) async fn store_settings(&mut self) {
         // An etcd from a backup has older settings than those in force.
         let is_current = self.coverage.is_some() && self.status.newer_settings.is_empty();
-        let view = self.status.view.as_deref().filter(|_| is_current);
-        let Some(settings) = self.settings.due(view.and_then(StoredSettings::of)) else {
+        let mut wanted = None;
+        if let Some(view) = self.status.view.clone().filter(|_| is_current) {
+            let config = self.config.clone();
+            let read = disk::on_disk(move || garden_ctl::secrets_in_use(&config)).await;
+            // Without its certificate the agent fails in other ways, and the next round reads it again.
+            wanted = read.and_then(|secrets| StoredSettings::of(&view, secrets.ok()?));
+        }
+        let Some(settings) = self.settings.due(wanted) else {
             return;
         };
         let config = self.config.clone();

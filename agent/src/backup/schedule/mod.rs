@@ -205,7 +205,7 @@ impl Service {
         let coverage = self.judge();
         self.set_coverage(coverage);
         self.mark_archive();
-        self.store_settings();
+        self.store_settings().await;
         self.start_upkeep();
         self.start_backup();
         self.direct_trial().await;

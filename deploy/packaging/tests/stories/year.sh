@@ -30,9 +30,12 @@ story_year() {
     patch_day
     no_row_is_lost
     say "every secret is replaced"
+    cp -r "$work/admin/garden" "$work/admin/outdated"
     change_every_secret /mnt/backups/2027
     no_row_is_lost
     kept_is_right
+    cp "$work/admin/garden/backup.passphrase" "$work/admin/outdated"
+    refuses 'is outdated' on client gardenctl check-kept /admin/outdated --backup /mnt/backups/2027
     backup=$(newest_backup)
     say "a host is replaced"
     replace_a_host
@@ -44,6 +47,9 @@ story_year() {
     say "all hosts are lost"
     lose_all_hosts
     fresh_hosts node4 node5 node6
+    admin "gardenctl init $spare --restore-from outdated --backup /mnt/backups/2027 --old-cluster-is-gone" >/dev/null
+    docker cp "$work/admin/outdated/node4.bundle" "$network-node4:/root"
+    refuses 'is outdated' on node4 bash -euc "$(block "$lost" '2. Join')"
     restore_hosts '1. Make' "$spare"
     has_old_protections "$backup"
     say "all hosts are lost again"

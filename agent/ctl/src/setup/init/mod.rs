@@ -98,6 +98,7 @@ fn blank(args: &Init) -> CtlResult<Kept> {
             backup: (json!({"check": false}), own),
             notify: Map::new(),
             restore: None,
+            has_new_secrets: false,
         },
         files: BTreeMap::new(),
         passwords: BTreeMap::new(),
@@ -209,6 +210,7 @@ fn write(kept: &Kept, authority: &Authority, token: &str) -> CtlResult<()> {
             config: config::of_host(kept, host, &members),
             certs: authority.issue(host, &server, HOST_DAYS)?,
             files: kept.files.clone(),
+            has_new_secrets: kept.record.has_new_secrets,
         };
         bundle.write(&bundle_path(&kept.dir, host))?;
     }

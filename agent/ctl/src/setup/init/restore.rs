@@ -50,6 +50,7 @@ pub fn prepare(args: &Init) -> CtlResult<Kept> {
         make_harmless(args, &mut kept, &mut order)?;
     }
     kept.record.restore = Some(order.into());
+    kept.record.has_new_secrets = asked.rehearsal || asked.restore_from.is_none();
     let kept = match (&asked.restore_from, asked.rehearsal) {
         (Some(_), false) if args.dir.is_some() => {
             return says(

@@ -11,8 +11,9 @@ use super::{backups, settings};
 use crate::error::{CtlResult, says};
 use crate::output::console;
 use crate::setup::bundle::{self, Bundle, set};
+use crate::setup::kept::Login;
 use crate::setup::survey::{self, By};
-use crate::setup::{files, host};
+use crate::setup::{files, host, in_use};
 use crate::{prose, say};
 use garden_backup::contents::Contents;
 use garden_backup::ownership::Claim;
@@ -98,6 +99,14 @@ pub fn succession(bundle: &Bundle, contents: &Contents) -> Option<Succession> {
 
 /// Gives the bundle the backups' version of PostgreSQL, and the lost cluster's settings.
 pub fn complete(bundle: &mut Bundle, contents: &Contents) -> CtlResult<()> {
+    if let Some(authority) = bundle
+        .certs
+        .get("ca.crt")
+        .filter(|_| !bundle.has_new_secrets)
+    {
+        let password = bundle.text(&format!("{}/password", Login::Superuser.section()));
+        in_use::must_be_current(contents, authority, password)?;
+    }
     let target = bundle.config["bootstrap"]["backup"]["to"].as_str();
     let target = target.and_then(|text| text.parse::<Timestamp>().ok());
     let version = contents.version(target.map(|time| WallTime(time.as_millisecond())));

@@ -200,6 +200,7 @@ mod tests {
         let stored = StoredSettings {
             config: config.as_object().cloned().expect("an object"),
             members: members.map(|(name, url)| (name.into(), url.into())).into(),
+            ..StoredSettings::default()
         };
         let fresh = json!({
             "garden": {"backup": {"repository": "/b"}, "poolers": [pooler("10.0.0.2"), pooler("10.0.1.4")]},

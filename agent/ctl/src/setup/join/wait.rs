@@ -124,7 +124,8 @@ fn stopped(units: &[&str]) -> CtlResult<Option<String>> {
             return lists(
                 format!("this host is set up, but {unit} has failed:"),
                 log.lines().map(|line| format!("  {line}")).collect(),
-                "remove the cause, and repeat the command; `journalctl -u 'garden-*'` has the whole log",
+                "remove the cause, and repeat the command; other options of a restore need new bundles from `gardenctl init`. \
+                 `journalctl -u 'garden-*'` has the whole log",
             );
         }
         if state != "active" {

@@ -112,6 +112,7 @@ impl Model {
             backup.unwrap_or_else(|| json!({})),
         );
         Ok(Bundle {
+            has_new_secrets: false,
             garden_bundle: FORMAT,
             host: new.clone(),
             origin: plan.lost.as_ref().map_or(String::from("added"), |lost| {

@@ -3,11 +3,12 @@
 //! The hosts get the passphrase first. Until the repository follows, the primary cannot archive, and keeps its WAL. In the
 //! other order, it would create the new repository with the former passphrase.
 
-use super::change::{Backups, Change, fingerprint};
+use super::change::{Backups, Change};
 use super::progress::{self, Here};
 use crate::access::cluster::Cluster;
 use crate::error::{CtlResult, says};
 use crate::say;
+use crate::setup::authority::fingerprint;
 use crate::setup::bundle::set;
 use crate::setup::files::{self, Access};
 use crate::setup::host;

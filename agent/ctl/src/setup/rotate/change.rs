@@ -1,11 +1,10 @@
 //! The file that takes the new secrets to one host.
 
 use crate::error::{CtlResult, says};
-use crate::setup::authority::FILES;
+use crate::setup::authority::{FILES, fingerprint, is_random};
 use crate::setup::files::{self, Access};
 use crate::setup::kept::Login;
 use proto::dcs::hosts::Host;
-use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -74,8 +73,6 @@ impl Change {
     }
 
     fn is_sound(&self) -> bool {
-        let is_random =
-            |text: &str| text.len() >= 32 && text.bytes().all(|it| it.is_ascii_hexdigit());
         let has_certs = FILES.iter().all(|file| self.certs.contains_key(*file));
         let has_password = |login: &Login| self.password(*login).is_some_and(is_random);
         self.garden_rotation == FORMAT
@@ -111,13 +108,6 @@ pub fn must_not_be_staged() -> CtlResult<()> {
         ),
         false => Ok(()),
     }
-}
-
-/// Identifies a random secret without revealing it.
-pub fn fingerprint(secret: &str) -> String {
-    let sum = digest(&SHA256, secret.trim().as_bytes());
-    let bytes = sum.as_ref().iter();
-    bytes.map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// What the last `finish` prints, and `end` asks for. It tells the directory which secrets the hosts use.

@@ -3,10 +3,10 @@
 //! The directory cannot change at the same moment as the cluster, so it gets the new secrets first, and keeps a complete
 //! copy of itself until the end. In the other order, a restore would silently use a repository that has ceased to get WAL.
 
-use super::change::{Backups, Change, FORMAT, fingerprint, receipt};
+use super::change::{Backups, Change, FORMAT, receipt};
 use crate::args::RotateBegin;
 use crate::error::{CtlResult, says};
-use crate::setup::authority::{Authority, HOST_DAYS, secret, server_names};
+use crate::setup::authority::{Authority, HOST_DAYS, fingerprint, secret, server_names};
 use crate::setup::bundle::set;
 use crate::setup::files::{self, Access};
 use crate::setup::kept::{Kept, Login, PASSPHRASE, bundles};
@@ -218,7 +218,7 @@ impl Plan {
             if replaced != (args.authority, args.passwords, args.passphrase) {
                 return says(
                     format!("other secrets of {} are being replaced", args.dir.display()),
-                    "nothing was changed. Complete that with `gardenctl rotate end` first",
+                    "nothing was changed. Complete that rotation first, or cancel it with `gardenctl rotate finish --cancel NAME.rotation` on each host",
                 );
             }
             if let Some((backups, repository)) = plan.backups.as_mut().zip(repository) {

@@ -126,7 +126,7 @@ fn must_be_for(here: &Here, change: &Change) -> CtlResult<()> {
                 "the file is for {} in cluster {}, and this is {} in cluster {scope}",
                 change.host, change.scope, here.me
             ),
-            "nothing was changed. Use this host's own file",
+            "nothing was changed. Use this host's own file. If an address is wrong, repeat `gardenctl rotate begin`",
         );
     }
     Ok(())

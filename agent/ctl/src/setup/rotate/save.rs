@@ -81,6 +81,7 @@ async fn gather(here: &Here, dir: &Path) -> CtlResult<Kept> {
             backup: (section(&dynamic, "/garden/backup"), own),
             notify: notify.as_object().cloned().unwrap_or_default(),
             restore: None,
+            has_new_secrets: false,
         },
         files: secrets,
         passwords,
