@@ -37,7 +37,7 @@ mod long {
         let cluster = builder.prepare()?;
         revive_etcd(&cluster)?;
         for member in cluster.members() {
-            member.edit(&json!({"garden": {"disk_reserve_mb": null}}))?;
+            member.edit(&json!({"garden": {"disk_reserve_mb": 512}}))?;
             member.start()?;
         }
         cluster.settle(BOOTSTRAP_LIMIT).await?;
