@@ -30,6 +30,7 @@ mod records;
 mod recovery;
 mod refused_settings;
 mod replication;
+mod rotation;
 mod sites;
 mod store;
 mod successors;
@@ -327,6 +328,9 @@ async fn examine_running(session: &Session, cluster: &Cluster) -> CtlResult<Diag
     if matches!(diagnosis.sight, Sight::Whole | Sight::WithoutEtcd) {
         let found = patch_day::findings(&patient, session.is_unattended());
         diagnosis.findings.extend(found);
+        diagnosis
+            .findings
+            .extend(rotation::finding(&cluster.snapshot));
     }
     Ok(diagnosis)
 }

@@ -66,6 +66,7 @@ checks! {
     RestAccess = "access to the REST API",
     PostgresAccess = "access to PostgreSQL",
     Passwords = "passwords",
+    Rotation = "rotation of secrets",
     AccessRules = "access rules",
     Overrides = "overridden settings",
     Certificates = "certificates",
@@ -84,6 +85,7 @@ impl Check {
                 | Self::RestAccess
                 | Self::PostgresAccess
                 | Self::Passwords
+                | Self::Rotation
                 | Self::AccessRules
         )
     }
