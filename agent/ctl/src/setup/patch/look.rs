@@ -4,7 +4,7 @@ use super::decide::{Holder, Margin};
 use super::units::Unit;
 use crate::access::cluster::{Cluster, ETCD_LIMIT, can_be_synchronous};
 use crate::access::session::{QUESTION_LIMIT, Session};
-use crate::access::turn::Turn;
+use crate::access::turn::{Job, Turn};
 use crate::error::{CtlResult, chain};
 use crate::roll::successors::Successors;
 use crate::roll::{self, wait};
@@ -32,7 +32,9 @@ const DPKG_LOCK: &str = "/var/lib/dpkg/lock-frontend";
 pub fn holder(turn: Option<&Turn>, me: &MemberName) -> CtlResult<Holder> {
     Ok(match turn {
         None => Holder::None,
-        Some(turn) if turn.member != *me || !turn.is_of_patch() => Holder::Other(turn.describe()),
+        Some(turn) if turn.member != *me || turn.job() != Job::Patch => {
+            Holder::Other(turn.describe())
+        }
         Some(_) if files::exists(SAME_BOOT)? => Holder::Me,
         Some(_) => Holder::MeBeforeBoot,
     })

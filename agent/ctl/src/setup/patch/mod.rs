@@ -26,7 +26,7 @@ use super::host::systemd::{self, AGENT};
 use super::host::{self, CONFIG};
 use crate::access::cluster::Cluster;
 use crate::access::session::Session;
-use crate::access::turn::Turn;
+use crate::access::turn::{Job, Turn};
 use crate::args::{Global, Group, Patch};
 use crate::error::{CtlResult, chain, says};
 use crate::output::console;
@@ -270,7 +270,7 @@ impl Day<'_> {
             self.is_drained = false;
             if began.elapsed().as_secs() >= self.args.timeout {
                 let advice = match turn
-                    .filter(|turn| turn.member != self.patcher.me || !turn.is_of_patch())
+                    .filter(|turn| turn.member != self.patcher.me || turn.job() != Job::Patch)
                 {
                     Some(turn) => format!("this host has not begun. {}", turn.advice()),
                     None => String::from("`gardenctl doctor` shows more. Then repeat the command"),
@@ -358,7 +358,11 @@ impl Day<'_> {
         let me = &self.patcher.me;
         let running = seen.units.iter().filter(|unit| unit.runs);
         files::write(look::SAME_BOOT, "", Access::PUBLIC)?;
-        let txn = Turn::take(me, running.map(|unit| unit.name.clone()).collect());
+        let txn = Turn::take(
+            me,
+            Job::Patch,
+            running.map(|unit| unit.name.clone()).collect(),
+        );
         // The next check shows the result of a write that etcd has not confirmed.
         self.is_untouched = true;
         match seen.cluster.commit(&txn).await {

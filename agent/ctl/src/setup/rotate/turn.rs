@@ -3,7 +3,7 @@
 //! The turn is that of patch day, so neither job stops a member of etcd while the other does.
 
 use crate::access::cluster::{Cluster, ETCD_LIMIT};
-use crate::access::turn::Turn;
+use crate::access::turn::{Job, Turn};
 use crate::access::wait::until;
 use crate::args::EtcdOutage;
 use crate::error::{CtlResult, chain, says};
@@ -12,6 +12,7 @@ use crate::setup::host::systemd::{self, ETCD};
 use crate::setup::peers;
 use proto::dcs::hosts::Host;
 use proto::ids::MemberName;
+use std::sync::Mutex;
 use std::time::Duration;
 
 /// How long the steps of other hosts may take. Each waits for PgBouncer, HAProxy and etcd.
@@ -27,15 +28,29 @@ pub async fn during<T>(
     step: impl AsyncFnOnce() -> CtlResult<T>,
 ) -> CtlResult<T> {
     let me = MemberName::new(me.name.clone());
+    let named = Mutex::new(String::new());
+    let waits = |why: String| {
+        if let Ok(mut named) = named.lock()
+            && *named != why
+        {
+            say!("Waiting: {why}");
+            named.clone_from(&why);
+        }
+        why
+    };
     let take = async || {
-        let cluster = cluster.read_again().await.map_err(|err| chain(&err))?;
-        match Turn::read(&cluster)? {
-            Some(turn) if turn.is_of_patch() => Err(turn.describe()),
-            Some(turn) if turn.member == me => Ok(turn),
-            Some(turn) => Err(format!("{} has not ended its step", turn.member)),
+        let cluster = cluster
+            .read_again()
+            .await
+            .map_err(|err| waits(chain(&err)))?;
+        match Turn::read(&cluster).map_err(waits)? {
+            Some(turn) if turn.job() == Job::Rotate && turn.member == me => Ok(turn),
+            Some(turn) => Err(waits(turn.describe())),
             None => {
-                let taken = cluster.commit(&Turn::take(&me, Vec::new())).await;
-                taken.map_err(|err| chain(&err))?;
+                let taken = cluster
+                    .commit(&Turn::take(&me, Job::Rotate, Vec::new()))
+                    .await;
+                taken.map_err(|err| waits(chain(&err)))?;
                 Err(String::from("etcd does not keep this host's turn"))
             }
         }
