@@ -23,7 +23,7 @@ pub struct StoredSettings {
 /// Identifies the secrets of `gardenctl init` without revealing them, so that no restore brings back replaced ones.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct SecretsInUse {
-    /// The leader's certificate, in PEM form.
+    /// The leader's client certificate, in PEM form.
     pub certificate: Option<String>,
     /// A hash of the superuser's password, if that is too long to be guessed.
     pub password: Option<String>,

@@ -1,32 +1,41 @@
 //! Whether a kept directory has the secrets that its cluster has used last. A copy from before `rotate` has not.
 
 use super::authority::{Certificate, fingerprint, is_random};
-use super::host::SERVER_CERTIFICATE;
+use super::host::CERTS;
 use crate::error::{CtlResult, says};
 use garden_backup::contents::{Contents, SecretsInUse};
 use garden_config::AgentConfig;
+use std::io::{self, ErrorKind};
 use std::path::Path;
 
 /// What a leader records in the repository. It reads a file, so it can block.
 ///
+/// The certificate is the one for etcd, because the owner may give applications a `server.crt` of another authority.
+///
 /// # Errors
 /// When the installed certificate cannot be read.
-pub fn secrets_in_use(config: &AgentConfig) -> std::io::Result<SecretsInUse> {
-    let file = config.restapi.tls.as_ref().map(|tls| &tls.certfile);
-    let file = file.filter(|file| *file == Path::new(SERVER_CERTIFICATE));
+pub fn secrets_in_use(config: &AgentConfig) -> io::Result<SecretsInUse> {
+    let installed = Path::new(CERTS).join("client.crt");
+    let file = config.etcd.cert.as_ref().filter(|file| **file == installed);
     let text = file.map(std::fs::read_to_string).transpose()?;
     let password = config.postgresql.superuser.password.as_ref();
-    Ok(describe(text.as_deref(), password.map(|it| it.reveal())))
+    describe(text.as_deref(), password.map(|it| it.reveal()))
 }
 
-fn describe(pem: Option<&str>, password: Option<&str>) -> SecretsInUse {
+fn describe(pem: Option<&str>, password: Option<&str>) -> io::Result<SecretsInUse> {
     const MARKS: [&str; 2] = ["-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----"];
     // The file may have the key, too.
     let body = pem.and_then(|pem| pem.split_once(MARKS[0])?.1.split_once(MARKS[1]));
-    SecretsInUse {
+    if pem.is_some() && body.is_none() {
+        return Err(io::Error::new(
+            ErrorKind::InvalidData,
+            "the file has no certificate",
+        ));
+    }
+    Ok(SecretsInUse {
         certificate: body.map(|(body, _)| MARKS.join(body)),
         password: password.filter(|text| is_random(text)).map(fingerprint),
-    }
+    })
 }
 
 /// Fails if the cluster has replaced this `ca.crt` or this password of the superuser.
@@ -73,11 +82,15 @@ mod tests {
         let hosts = names::list("a=10.0.0.1").expect("a host");
         let certs = present.issue(&hosts[0], &server_names(&hosts, []), HOST_DAYS);
         let certs = certs.expect("issued");
-        let with_key = format!("{}{}", certs["server.key"], certs["server.crt"]);
-        let secrets = describe(Some(&with_key), Some(&new));
+        let with_key = format!("{}{}", certs["client.key"], certs["client.crt"]);
+        let secrets = describe(Some(&with_key), Some(&new)).expect("read");
         let recorded = format!("{secrets:?}");
         assert!(!recorded.contains("KEY") && !recorded.contains(&new));
-        assert_eq!(describe(None, Some("chosen")), SecretsInUse::default());
+        assert_eq!(
+            describe(None, Some("chosen")).ok(),
+            Some(SecretsInUse::default())
+        );
+        assert!(describe(Some(""), Some(&new)).is_err());
         let settings = Some(StoredSettings {
             secrets,
             ..StoredSettings::default()

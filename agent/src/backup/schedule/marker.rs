@@ -10,6 +10,7 @@ use super::job::{Job, Timer};
 use super::{Service, reading};
 use garden_backup::contents::StoredSettings;
 use garden_client::disk;
+use std::io::ErrorKind;
 use std::time::Duration;
 
 /// The pause after a write, and the longest one after failures.
@@ -55,6 +56,11 @@ impl<T: PartialEq + Send + 'static> Marker<T> {
         let is_free = self.writing.is_none() && self.pause.is_due();
         wanted.filter(|wanted| is_free && self.stored.as_ref() != Some(wanted))
     }
+
+    /// The content cannot be made. The next one is written even if it is the same, which ends the error.
+    fn fail(&mut self, why: String) {
+        (self.stored, self.error) = (None, Some(why));
+    }
 }
 
 impl Service {
@@ -74,14 +80,23 @@ impl Service {
     pub(super) async fn store_settings(&mut self) {
         // An etcd from a backup has older settings than those in force.
         let is_current = self.coverage.is_some() && self.status.newer_settings.is_empty();
-        let mut wanted = None;
+        let (mut wanted, mut unread) = (None, None);
         if let Some(view) = self.status.view.clone().filter(|_| is_current) {
             let config = self.config.clone();
             let read = disk::on_disk(move || garden_ctl::secrets_in_use(&config)).await;
-            // Without its certificate the agent fails in other ways, and the next round reads it again.
-            wanted = read.and_then(|secrets| StoredSettings::of(&view, secrets.ok()?));
+            // Settings without the certificate would let an outdated kept directory pass.
+            match read.unwrap_or_else(|| Err(ErrorKind::TimedOut.into())) {
+                Ok(secrets) => wanted = StoredSettings::of(&view, secrets),
+                Err(err) => unread = Some(err),
+            }
         }
-        let Some(settings) = self.settings.due(wanted) else {
+        let due = self.settings.due(wanted);
+        if let Some(err) = unread {
+            self.settings.fail(format!(
+                "the settings are not stored, because client.crt cannot be read: {err}"
+            ));
+        }
+        let Some(settings) = due else {
             return;
         };
         let config = self.config.clone();
@@ -90,5 +105,23 @@ impl Service {
             let stored = repository.store_settings(&settings, data_dir, &cancel);
             stored.await.map(|()| settings)
         }));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_same_content_is_written_again_after_a_failure() {
+        let mut marker = Marker {
+            stored: Some(1),
+            ..Marker::default()
+        };
+        assert_eq!(marker.due(Some(1)), None);
+        marker.fail("unreadable".into());
+        assert_eq!(marker.due(None), None);
+        assert_eq!(marker.error.as_deref(), Some("unreadable"));
+        assert_eq!(marker.due(Some(1)), Some(1));
     }
 }
