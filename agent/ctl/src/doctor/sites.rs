@@ -123,7 +123,11 @@ fn commits(cluster: &Cluster, notes: &mut Notes) {
         }
         return;
     };
-    let (home, remote) = (sites.home, sites.remote_standbys());
+    // Only strict mode has sites without a home, and no standby is remote then.
+    let Some(home) = sites.home else {
+        return;
+    };
+    let remote = sites.remote_standbys();
     if sites.is_strict() {
         if let [only] = remote.as_slice() {
             let text = format!(

@@ -40,9 +40,9 @@ fn no_wanted_standby(facts: &Facts) -> Option<(Shortage, String)> {
             true => (Shortage::NoneLocal, "local_only", "in"),
             false => (Shortage::NoneRemote, "remote_only", "outside"),
         };
+        let home = sites.home.map_or_else(|| String::from("the leader's site"), |home| format!("site {home}"));
         let fact = format!(
-            "commits wait, because synchronous_cross_site is {setting} in strict mode, and no synchronous standby {place} site {} is streaming",
-            sites.home
+            "commits wait, because synchronous_cross_site is {setting} in strict mode, and no synchronous standby {place} {home} is streaming"
         );
         (shortage, fact)
     })

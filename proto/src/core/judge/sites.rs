@@ -13,8 +13,8 @@ use crate::ids::{MemberName, STRICT_PLACEHOLDER};
 pub struct Sites<'a> {
     view: &'a ClusterView,
     config: &'a ClusterConfig,
-    /// The leader's site. Empty while etcd has no word of the leader, as after a loss of its data.
-    pub home: &'a str,
+    /// The leader's site; `None` while etcd has no word of the leader, as after a loss of its data.
+    pub home: Option<&'a str>,
 }
 
 impl<'a> Sites<'a> {
@@ -32,16 +32,23 @@ impl<'a> Sites<'a> {
         };
         let sites = |home| Self { view, config, home };
         let found = match published(view, leader.as_str()) {
-            Some(site) => site.map(sites),
+            Some(site) => site.map(|site| sites(Some(site))),
             // Guarantee S25: an unknown site is not a missing one, so no standby is wanted until the leader's key is back.
-            None => Some(sites("")).filter(Self::is_binding),
+            None => Some(sites(None)).filter(Self::is_binding),
         };
         found.filter(|_| applies)
     }
 
     /// Whether the standby is known to be in another site.
     pub fn is_remote(&self, standby: &str) -> bool {
-        site_of(self.view, standby).is_some_and(|site| site != self.home && !self.home.is_empty())
+        self.site(standby)
+            .zip(self.home)
+            .is_some_and(|(site, home)| site != home)
+    }
+
+    /// Whether the standby is known to be in the leader's site.
+    pub fn is_local(&self, standby: &str) -> bool {
+        self.home.is_some() && self.site(standby) == self.home
     }
 
     /// The site of the standby, if it has one.
@@ -57,7 +64,7 @@ impl<'a> Sites<'a> {
     /// Whether the standby is in a site that commits should wait for.
     pub fn is_wanted(&self, standby: &str) -> bool {
         match self.setting().wants_local() {
-            true => self.site(standby) == Some(self.home),
+            true => self.is_local(standby),
             false => self.is_remote(standby),
         }
     }

@@ -171,7 +171,7 @@ fn in_turn(sites: &Sites<'_>, able: Vec<Candidate>) -> Vec<Candidate> {
         let site = sites.site(&candidate.name);
         let turn = turns.entry(site).or_default();
         *turn += 1;
-        let is_local = site == Some(sites.home);
+        let is_local = sites.is_local(&candidate.name);
         (
             (candidate.nofailover, site.is_none(), *turn, is_local),
             candidate,

@@ -37,6 +37,16 @@ fn is_remote(w: &World) -> bool {
     w.view.sync.is_active() && !w.view.sync.lists(&"a".into()) && !stays_at_home(w)
 }
 
+#[test]
+fn no_standby_is_wanted_while_the_site_of_the_leader_is_unknown() {
+    for setting in ["remote_only", "local_only"] {
+        let [w, _] = both(setting, true);
+        let sites = Sites::of(&w.view, &w.config, &"unknown".into()).unwrap();
+        assert_eq!(sites.home, None);
+        assert!(!sites.is_wanted("a") && !sites.is_wanted("siteless"));
+    }
+}
+
 /// Runs to the end, and demands `holds` after every step.
 #[track_caller]
 fn run_while(w: &mut World, holds: impl Fn(&World) -> bool) {
