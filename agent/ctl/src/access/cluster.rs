@@ -119,6 +119,7 @@ impl Cluster {
             receipts: Vec::new(),
             backups: BTreeMap::new(),
             etcd_needs_leader: self.etcd_needs_leader,
+            etcd_count_is_outdated: false,
             now: WallTime(jiff::Timestamp::now().as_millisecond()),
         }
     }

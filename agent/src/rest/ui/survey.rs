@@ -29,6 +29,8 @@ type Found = (BTreeMap<MemberName, Profile>, Option<String>);
 #[derive(Default)]
 pub(super) struct Survey {
     found: Found,
+    /// The members that ran when the survey of `found` began.
+    surveyed: Vec<MemberName>,
     running: Option<JoinHandle<Found>>,
     /// When the last survey began, and which members ran then.
     last: Option<(MonoTime, Vec<MemberName>)>,
@@ -49,6 +51,7 @@ impl Survey {
         if is_due && self.running.as_ref().is_none_or(JoinHandle::is_finished) {
             self.take(Duration::ZERO).await;
             self.last = Some((clock::now(), names.clone()));
+            let names = names.clone();
             let (shared, facts, etcd) = (shared.clone(), facts.clone(), self.etcd.clone());
             self.running = Some(tokio::spawn(async move {
                 tokio::join!(
@@ -60,6 +63,9 @@ impl Survey {
         self.take(WAIT).await;
         facts.profiles.clone_from(&self.found.0);
         facts.etcd_needs_leader = self.found.1.is_some() && self.found.1 == facts.leader_host();
+        // The next survey waits for the lost machine, which takes seconds.
+        let is_lost = |name: &MemberName| !names.contains(name) && facts.leader() != Some(name);
+        facts.etcd_count_is_outdated = self.surveyed.iter().any(is_lost);
     }
 
     async fn take(&mut self, limit: Duration) {
@@ -67,6 +73,12 @@ impl Survey {
             && let Ok(found) = tokio::time::timeout(limit, running).await
         {
             (self.found, self.running) = (found.unwrap_or_default(), None);
+            self.surveyed = self
+                .last
+                .iter()
+                .flat_map(|(_, names)| names)
+                .cloned()
+                .collect();
         }
     }
 }

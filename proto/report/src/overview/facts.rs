@@ -68,6 +68,8 @@ pub struct Facts {
     pub backups: Replies,
     /// etcd would lose its majority together with the leader's machine.
     pub etcd_needs_leader: bool,
+    /// A standby was lost after the servers of etcd were counted, and one of them may have run on its machine.
+    pub etcd_count_is_outdated: bool,
     /// When the facts were collected.
     pub now: WallTime,
 }

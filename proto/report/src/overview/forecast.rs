@@ -101,7 +101,7 @@ impl Forecast {
         // Require a winner of the leader race: all eligible standbys might defer to a member that
         // has more WAL but cannot be promoted.
         let wins = |name: &&MemberName| verdicts.get(*name) == Some(&Verdict::Best);
-        if able.iter().any(wins) {
+        if able.iter().any(wins) && !facts.etcd_count_is_outdated {
             return Self::Ready {
                 seconds: after_loss(facts).saturating_add(replay_seconds(facts, &able)),
                 loss: loss(facts, &able),

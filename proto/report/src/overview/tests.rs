@@ -251,6 +251,14 @@ fn a_dead_member_has_a_row_and_counts_against_the_quorum_of_etcd() {
 }
 
 #[test]
+fn no_takeover_is_promised_until_etcd_was_counted_again() {
+    let mut facts = cluster(&json!({}));
+    assert_eq!(Forecast::of(&facts).is_ready(), Some(true));
+    facts.etcd_count_is_outdated = true;
+    assert_eq!(Forecast::of(&facts), Forecast::Unknown);
+}
+
+#[test]
 fn only_a_certificate_name_that_applications_may_use_is_missed() {
     let mut facts = cluster(&json!({}));
     for (name, names) in [

@@ -187,7 +187,8 @@ pub fn place(facts: &Facts, name: &MemberName, record: &MemberRecord) -> String 
         Some(source) => format!("does not stream from {source}"),
         None => String::from("has no leader to follow"),
     };
-    if facts.etcd != EtcdState::Available || facts.etcd_needs_leader {
+    if facts.etcd != EtcdState::Available || facts.etcd_needs_leader || facts.etcd_count_is_outdated
+    {
         return role;
     }
     if let Some(why) = forecast::obstacle(facts, name, record) {
