@@ -50,16 +50,23 @@ compare_migrations() {
     version=$(version_of "$image")
     advice="use a later release of GardenOS, or set ${2^^}_IMAGE to ${old_image:-the image of the old ${2^}} in $(settings_place), and --rehearse"
     for pair in "${@:6}"; do
-        [ "$version" = "${pair%=*}" ] || is_before "$version" "${pair%=*}" || continue
-        [ "$last" -le "${pair#*=}" ] ||
-            { finding "the old ${2^} is ahead of the new one: $3 has migration $last, and $image ends at ${pair#*=} or before; $advice" && return; }
-        [ "$version" != "${pair%=*}" ] || return 0
+        if [ "$last" -le "${pair#*=}" ]; then
+            if [ "$version" = "${pair%=*}" ] || is_before "${pair%=*}" "$version"; then return 0; fi
+        elif [ "$version" = "${pair%=*}" ] || is_before "$version" "${pair%=*}"; then
+            finding "the old ${2^} is ahead of the new one: $3 has migration $last, and $image ends at ${pair#*=} or before; $advice"
+            return
+        fi
     done
     # The owner has chosen a version whose migrations are not listed here.
-    if is_before "$version" "$(version_of "$old_image")"; then
+    if [ "$image" = "$old_image" ]; then
+        return 0
+    elif [ -z "$version" ]; then
+        finding "$image cannot be compared with the old ${2^}: set ${2^^}_IMAGE to a tag that states its version of ${2^}, in the form NAME:v1.2.3 or NAME:v1.2.3-own"
+    elif is_before "$version" "$(version_of "$old_image")"; then
         finding "the old ${2^} is ahead of the new one, $image; $advice"
-    elif [ "$image" != "$old_image" ] && [[ -z $version || -z $(version_of "$old_image") ]]; then
-        warn "$image cannot be compared with the old ${2^}, whose last migration in $3 is $last: try it with --rehearse"
+    elif [ -z "$(version_of "$old_image")" ]; then
+        warn "the version of the old ${2^} is unknown, and so is whether $image has migration $last of $3: try it with --rehearse"
+        [ "$YES" = yes ] || [ "$MODE" = rehearse ] || [ "$MODE" = save-secrets ] || confirm "Does $image have migration $last of $3?"
     fi
 }
 

@@ -160,7 +160,15 @@ later_tables_are_refused() {
     set_setting STORAGE_IMAGE mirror.example.org:5000/storage-api:v1.112.57@sha256:0
     is_silent check_versions
     set_setting STORAGE_IMAGE own/storage:latest
-    reports 'cannot be compared' outcome check_versions
+    reports $'NAME:v1.2.3-own\n[] bad=1' outcome check_versions
+    images[supabase-storage]=own/storage:latest
+    is_silent check_versions
+    set_setting STORAGE_IMAGE own/storage:v1.112.57-own
+    reports 'CONFIRMED yes - Does own/storage:v1.112.57-own have migration 100' outcome check_versions
+    MODE=rehearse reports $'--rehearse\n[] bad=0' outcome check_versions
+    in_old postgres 'delete from storage.migrations where id = 100'
+    is_silent check_versions
+    in_old postgres 'insert into storage.migrations values (100)'
     set_setting STORAGE_IMAGE ''
     WITHOUT_SUPABASE=yes is_silent check_versions
     set_setting COMPOSE_PROFILES etcd3
