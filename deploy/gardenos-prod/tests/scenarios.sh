@@ -108,29 +108,36 @@ install_docker() {
     wait_until 60 "Docker starts" inside sh -c 'docker info >/dev/null 2>&1'
 }
 
-# A stack of version 0.5.0, with its agent. Sign-ups are open, as they were by default.
+later_storage_is_refused() {
+    say "an old Storage that is ahead of ours"
+    old_sql crm "insert into storage.migrations values (1000, 'of-a-later-version')"
+    fails deploy
+    expect_said 'the old Storage is ahead of the new one'
+    inside test ! -e /var/lib/gardenos || die "a refusal changed something"
+    old_sql crm 'delete from storage.migrations where id = 1000'
+}
+
+# deploy_last_release PROGRAMS: with that release's scripts, settings and agent. Sets `released_storage` to its Storage.
 deploy_last_release() {
-    local dir=$work/released released_commit=46bd2a10 service image
+    local dir=$work/released service image released
+    say "a deployment of the last release"
     mkdir -p "$dir"
     git -C "$project" archive "$released_commit" deploy | tar -C "$dir" -x
-    cp "$(released_agent)/garden-agent" "$dir"
+    cp "$1/garden-agent" "$dir"
     printf '%s\n' 'FROM gardenos/postgres:current' 'COPY garden-agent /usr/local/bin/'{garden-agent,gardenctl} \
         'COPY deploy/gardenos-prod/postgres /usr/local/share/gardenos' >"$dir/Dockerfile"
     install_docker
     inside docker load -q <"$work/images.tar" >/dev/null
     # That release names earlier versions of Supabase's images, and the host has no registry.
     while read -r service image; do
-        inside docker tag "$image" "$(sed -n "s/^ *image: \${${service}_IMAGE:-\(.*\)}$/\1/p" "$dir/deploy/gardenos-prod/docker-compose.yml")" </dev/null
-    done < <([ "${#without[@]}" -gt 0 ] || cat "$work/supabase-images")
+        released=$(sed -n "s/^ *image: \${${service}_IMAGE:-\(.*\)}$/\1/p" "$dir/deploy/gardenos-prod/docker-compose.yml")
+        printf 'FROM %s\nENV STAND_IN_EARLIER=yes\n' "$image" | inside docker build -q -t "$released" - >/dev/null
+        [ "$service" != STORAGE ] || released_storage=$released
+    done <"$work/supabase-images"
     inside docker tag gardenos/postgres:15 gardenos/postgres:current </dev/null
     tar -C "$dir" -c Dockerfile garden-agent deploy/gardenos-prod/postgres | inside docker build -q -t gardenos/postgres:15 - >/dev/null
-    script=$dir/deploy/deploy-gardenos-prod-to-hetzner.sh succeeds deploy --images '' --sign-ups open
-    set_on_host DISABLE_SIGNUP=
-}
-
-# signs_up NAME
-signs_up() {
-    inside curl -fsS -o /dev/null "http://$address:18000/auth/v1/signup" -H "apikey: $(host_setting ANON_KEY)" -d "{\"email\": \"$1@example.org\", \"password\": \"0123456789\"}" </dev/null
+    write_settings "$dir"
+    script=$dir/deploy/deploy-gardenos-prod-to-hetzner.sh succeeds deploy --images ''
 }
 
 # is_published NAME: whether the API's users can read this table, which is created if it is missing.
@@ -141,14 +148,24 @@ is_published() {
 # on_terminal ANSWERS OPTION...
 on_terminal() { tr ' ' '\n' <<<"$1" | command script -qec "$script ${*:2}" /dev/null; }
 
-update_last_release() {
-    release_picture >"$work/release"
-    start_new_writer
+storage_is_migrated() { [ "$(new_sql 5000 crm 'select count(*) from storage.migrations where id = 72')" = 1 ]; }
+
+migration_needs_consent() {
+    local before
+    say "an update without consent to Storage's migration"
+    before=$(containers_started)
+    fails "$script"
+    expect_said 'Update Storage, without a way back?'
+    release_is_back
+    [ "$before" = "$(containers_started)" ] || die "containers were restarted without consent"
+}
+
+update_without_migration() {
+    inside sh -c "echo STORAGE_IMAGE=$released_storage >>/opt/gardenos-prod/.env.production" </dev/null
     update gardenos/postgres:current
-    expect_said 'the agents now make the backups'
-    signs_up unasked || die "an update has closed sign-ups without asking"
+    ! storage_is_migrated || die "STORAGE_IMAGE does not postpone the migration"
     is_published unasked || die "an update has made new tables private without asking"
-    inside test ! -e /opt/gardenos-prod/scripts/drill.sh || die "a file of the last release remains"
+    writer_continues
 }
 
 return_to_last_release() {
@@ -156,28 +173,39 @@ return_to_last_release() {
     succeeds "$script" --undo --yes
     sed '/^==> previous/,$d; s/^/    /' "$work/run.log"
     release_is_back
-    new_writer_lost_nothing
+    writer_continues
     succeeds inside /opt/gardenos-prod/scripts/backup diff
 }
 
 owner_is_asked_once() {
-    say "the same update, whose owner is asked"
+    say "the whole update, whose owner is asked"
     succeeds on_terminal 'yes yes'
     nodes_have_label again
-    ! signs_up asked 2>/dev/null || die "sign-ups are still open"
+    expect_said 'Update Storage, without a way back?'
+    expect_said 'made a backup; scripts/restore-cluster --time'
+    storage_is_migrated || die "Storage was not updated"
     ! is_published asked || die "a new table is still published"
     is_published unasked || die "an existing table has lost its privileges"
     succeeds on_terminal ''
     ! said 'Type yes' || die "the owner is asked again"
+    fails "$script" --undo --yes
+    expect_said "$released_storage cannot store files"
 }
 
 earlier_release() {
-    say "a deployment over one of the last release"
+    local programs released_storage
+    programs=$(released_agent)
     start_old_server
-    deploy_last_release
-    update_last_release
+    later_storage_is_refused
+    deploy_last_release "$programs"
+    release_picture >"$work/release"
+    start_new_writer
+    migration_needs_consent
+    update_without_migration
     return_to_last_release
     owner_is_asked_once
+    new_writer_lost_nothing
+    succeeds inside /opt/gardenos-prod/scripts/restore-drill
     ! old_takes_writes closed || die "the old database still accepts writes"
     same_data
     succeeds "$script" --rollback --yes
@@ -187,8 +215,20 @@ earlier_release() {
 # api PATH [CURL OPTIONS]: a request to the public address, with the CA and the key that the first server had.
 api() { curl -sS --fail-with-body --max-time 20 --cacert "$work/ca.crt" --connect-to "::$address:" -H "apikey: $service_key" "${@:2}" "https://gardenos-host$1"; }
 
+# archived_rows_are_back COUNT: so many of the writer's rows were in the archive. Only the last of the others may be lost.
+archived_rows_are_back() {
+    local back
+    database_host=localhost new_sql 5000 crm 'select n from public.ledger' >"$work/rows"
+    grep -xFf "$work/rows" "$work/acknowledged" >"$work/back" || die "all acknowledged rows are lost"
+    back=$(wc -l <"$work/back")
+    [ "$back" -ge "$1" ] || die "only $back of $1 archived rows are back"
+    head -n "$back" "$work/acknowledged" | cmp - "$work/back" || die "a row is lost, although later ones are back"
+    echo "    $back of $(wc -l <"$work/acknowledged") acknowledged rows are back, with all $1 of before the last check of the archive"
+}
+
+# Needs start_new_writer.
 recovery() {
-    local service_key login='{"email": "later@example.org", "password": "of-the-later-0123456789", "email_confirm": true}'
+    local archived service_key login='{"email": "later@example.org", "password": "of-the-later-0123456789", "email_confirm": true}'
     say "the server is lost"
     ! "$script" --recover gardenos-host >"$work/run.log" 2>&1 || die "--recover overwrites a running stack"
     expect_said 'needs an empty server'
@@ -204,8 +244,12 @@ recovery() {
     api /auth/v1/admin/users -d "$login" >/dev/null
     new_sql 5000 crm "insert into sales.writes(who) values ('archived'); alter role replicator password 'changed since the secrets were saved'"
     writes=$((writes + 1))
+    writer_continues
+    archived=$(acknowledged)
     succeeds inside /opt/gardenos-prod/scripts/backup check
-    new_sql 5000 crm "create table not_archived()"
+    writer_continues
+    docker kill "$host" >/dev/null
+    docker cp "$host:/tmp/acknowledged" "$work/acknowledged" >/dev/null
     remove_host
     echo "    deleted at $(date -u +%T)"
     keys_in_s3 >"$work/bucket.before"
@@ -222,13 +266,14 @@ recovery() {
     expect_said 'commits after 20[0-9-]* .* are lost'
     [[ $(inside cat /var/lib/gardenos/lost-files) =~ ^pictures/unsaved.txt/[0-9a-f-]+$ ]] || die "the lost file is not the one that is reported"
     [ "$(database_host=localhost new_sql 5000 crm 'select (select count(*) from sales.customers), count(*) from sales.writes')" = "20000|$writes" ] || die "rows are missing"
+    archived_rows_are_back "$archived"
     [ "$(api /storage/v1/object/pictures/saved.txt)" = saved ] || die "a saved file is missing"
     [ "$(api /storage/v1/object/pictures/released.txt)" = released ] || die "a file that version 0.4.0 has saved is missing"
     api '/auth/v1/token?grant_type=password' -d "$login" >/dev/null || die "a user cannot log in"
     old_users_go_on
     bucket_is_kept
     ! keys_in_s3 | comm -23 - "$work/bucket.before" | grep -v "^$(host_setting BACKUP_S3_PATH | cut -c 2-)/" || die "the recovery wrote to the lost server's repository"
-    echo "    rows, files and logins are back; the commit just before the loss is $(database_host=localhost new_sql 5000 crm "select case when to_regclass('not_archived') is null then 'lost' else 'back' end")"
+    echo "    rows, files and logins are back"
 }
 
 # An old Supabase in containers, as its own Compose file names them, with PostgreSQL 17.

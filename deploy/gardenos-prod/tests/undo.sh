@@ -69,8 +69,8 @@ update_fails_at_its_end() {
     expect_said "the step 'publish' failed"
     nodes_have_label failed
     inside docker inspect gardenos-auth-prod </dev/null | grep -F failed.example.org >/dev/null || die "Auth was not replaced"
-    # The stand-ins keep no list of their migrations.
-    new_sql 5000 crm "create table auth.schema_migrations as select '20270101000000' as version; create table storage.migrations as select 'add-index' as name;
+    # The stand-ins for Auth and Realtime keep no list of their migrations.
+    new_sql 5000 crm "create table auth.schema_migrations as select '20270101000000' as version; insert into storage.migrations values (80, 'add-index');
         create table realtime.schema_migrations as select 20270202000000 as version"
 }
 

@@ -70,6 +70,9 @@ insert into auth.users(id, email, encrypted_password, email_confirmed_at, create
 create table storage.buckets(id text primary key, name text not null, owner uuid, public boolean default false);
 create table storage.objects(id uuid primary key default gen_random_uuid(), bucket_id text references storage.buckets, name text, owner_id text,
     version text, metadata jsonb, created_at timestamptz default now(), unique (bucket_id, name));
+create table storage.migrations(id int primary key, name text not null);
+insert into storage.migrations values (69, 'last-of-1.74');
+alter table storage.migrations owner to supabase_storage_admin;
 alter table storage.buckets owner to supabase_storage_admin;
 alter table storage.objects owner to supabase_storage_admin;
 insert into storage.buckets(id, name, public) values ('pictures', 'pictures', true);

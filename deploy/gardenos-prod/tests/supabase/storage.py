@@ -24,6 +24,16 @@ from common import (
     need,
 )
 
+# Stands in for Storage 1.74 instead of today's version.
+IS_EARLIER = "STAND_IN_EARLIER" in env
+# A few of Storage's migrations. Without the index that 72 drops, the earlier version can store no file.
+MIGRATIONS = [
+    (69, "last-of-1.74", "select"),
+    (72, "drop-bucketid-objname-index", ("create unique index on storage.objects(bucket_id, name) where name is not null; "
+                                         "alter table storage.objects drop constraint objects_bucket_id_name_key")),
+    (79, "last-of-1.89", "select"),
+]
+
 
 class Bucket:
     """Files in S3."""
@@ -51,13 +61,14 @@ class Bucket:
 
 
 class Volume:
-    """Files on the disk. They are deleted as in Storage, through Node's fs/promises.unlink, so that NODE_OPTIONS applies."""
+    """Files on the disk. They are deleted as in Storage, through Node's fs/promises, so that NODE_OPTIONS applies."""
 
     SCRIPT = """require('node:readline').createInterface({ input: process.stdin }).on('line', (path) =>
-        require('node:fs/promises').unlink(path).catch((error) => { if (error.code !== 'ENOENT') throw error }).then(() => console.log()))"""
+        require('node:fs/promises')[process.argv[1]](path).catch((error) => { if (error.code !== 'ENOENT') throw error }).then(() => console.log()))"""
 
     def __init__(self) -> None:
-        self.node = subprocess.Popen(["node", "-e", self.SCRIPT], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        self.node = subprocess.Popen(["node", "-e", self.SCRIPT, "rm" if IS_EARLIER else "unlink"],
+                                     stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         self.lock = threading.Lock()
 
     def write(self, path: str, content: bytes, kind: str) -> None:
@@ -109,9 +120,18 @@ class Storage(Service):
                           "create table if not exists storage.objects(id uuid primary key default gen_random_uuid(), bucket_id text references storage.buckets, "
                           "name text, owner_id text, version text, metadata jsonb, created_at timestamptz default now(), unique (bucket_id, name)); "
                           "grant all on storage.buckets, storage.objects to service_role, authenticated, anon")
+        self.migrate()
         if not self.in_bucket:
             with open(os.path.join(env["FILE_STORAGE_BACKEND_PATH"], "probe"), "w") as file:
                 file.write("stored")
+
+    def migrate(self) -> None:
+        with self.database.transaction() as cursor:
+            cursor.execute("select pg_advisory_xact_lock(1); create table if not exists storage.migrations(id int primary key, name text not null)")
+            for number, name, statements in MIGRATIONS[:1] if IS_EARLIER else MIGRATIONS:
+                cursor.execute("insert into storage.migrations values (%s, %s) on conflict do nothing", (number, name))
+                if cursor.rowcount:
+                    cursor.execute(statements)
 
     def healthy(self):
         with urllib.request.urlopen(env["IMGPROXY_URL"] + "/health", timeout=3):
@@ -217,8 +237,9 @@ class Storage(Service):
         with self.database.transaction() as cursor:
             cursor.execute("select version from storage.objects where bucket_id = %s and name = %s for update", key)
             previous = cursor.fetchone()
+            index = "(bucket_id, name)" if IS_EARLIER else "(bucket_id, name) where name is not null"
             cursor.execute("insert into storage.objects(bucket_id, name, owner_id, version) values (%s, %s, %s, %s) "
-                           "on conflict (bucket_id, name) do update set version = excluded.version", (*key, owner, version))
+                           f"on conflict {index} do update set version = excluded.version", (*key, owner, version))
             if previous:
                 self.files.remove(self.path(place, previous[0]))
 
