@@ -50,6 +50,7 @@ released_stack() {
     rm -r "$stack"/{scripts,patroni} "$stack"/runtime/postgres-[123]/35-backup.yml
     cp -a "$dir"/{scripts,patroni} "$stack"
     sed -i '/^BACKUP_SCHEDULE_/d' "$stack/.env.production"
+    grep ^BACKUP_RETENTION_DIFF= "$dir/.env.production.example" >>"$stack/.env.production"
     settings_are POSTGRES_IMAGE=gardenos/postgres:released BACKUP_RETENTION_FULL=2
     cp "$dir"/systemd/* "$work/units"
     for timer in "$work"/units/*.timer; do touch "$timer.enabled"; done
@@ -75,6 +76,8 @@ saves_chapter() {
     quietly "$stack/scripts/backup" diff
     quietly "$stack/scripts/backup" check
 }
+
+has_full_backups() { [ "$(full_backups | wc -l)" = "$1" ]; }
 
 released_update() {
     local fulls old_timers='backup@diff backup@full restore-drill'
@@ -122,7 +125,9 @@ released_update() {
     drill_finds abcde
     agents_do verify
     for _ in 1 2; do quietly "$stack/scripts/backup" full; done
-    [ "$(full_backups | wc -l)" = 2 ] || die "BACKUP_RETENTION_FULL is not carried over"
+    # The oldest one expires only when a later one is proved.
+    agents_do verify
+    wait_for 120 "BACKUP_RETENTION_FULL is carried over" has_full_backups 2
     sql 5000 'drop table chapters'
     settings_are BACKUP_RETENTION_FULL=4 BACKUP_SCHEDULE_{FULL,DIFF,TRIAL}=
 }
