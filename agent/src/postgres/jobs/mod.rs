@@ -37,6 +37,7 @@ pub(crate) mod start_errors;
 pub(crate) mod stop;
 pub(crate) mod target_dir;
 pub(crate) mod target_timeline;
+mod torn_record;
 mod trial_backup;
 mod unlogged;
 pub mod wipe;

@@ -95,6 +95,7 @@ pub(crate) async fn run(
         advance.run(&job.shared).await;
     }
     job.ctx().clashes.with(|found| found.harmful = false);
+    tokio::spawn(super::torn_record::pass(job.ctx().clone()));
     gaps::fill(&job.shared);
     super::unlogged::report(job.ctx());
     Ok(end)

@@ -380,3 +380,60 @@ fn a_backup_can_be_restored_across_skipped_timelines() {
         assert_eq!(rows(""), "3", "up to the second failover, and no error");
     });
 }
+
+/// The primary is lost when the standbys have only the first part of a record that continues in the next segment, as
+/// when it had no space for that segment. Nobody writes to its successor.
+#[test]
+fn a_standby_with_a_torn_record_follows_an_idle_successor() {
+    as_postgres(async {
+        let mut a = primary("a", 23260, "").await;
+        let (mut b, mut c) = (Node::new("b", 23261, ""), Node::new("c", 23262, ""));
+        for standby in [&mut b, &mut c] {
+            assert_eq!(standby.job(clone_of(&a)).await, JobEnd::Done);
+            standby.streams_from(&a).await;
+        }
+        a.query("SELECT pg_switch_wal()").await;
+        let next = "SELECT pg_walfile_name(pg_current_wal_insert_lsn() + 16777216)";
+        let next = a.query(next).await.expect("a name");
+        let obstacles = [&b, &c].map(|standby| standby.data().join("pg_wal").join(&next));
+        for obstacle in &obstacles {
+            std::fs::create_dir(obstacle).expect("a segment that cannot be written");
+        }
+        let message =
+            |size| format!("SELECT pg_logical_emit_message(true, '', repeat('x', {size}))");
+        a.query(&message(16_400_000)).await;
+        a.query(&message(1_000_000)).await;
+        for standby in [&b, &c] {
+            let offset = "SELECT (pg_last_wal_receive_lsn() - pg_last_wal_replay_lsn() < 1000000 \
+                          AND pg_last_wal_receive_lsn() > pg_last_wal_replay_lsn() \
+                          AND (pg_last_wal_receive_lsn() - '0/0') % 16777216 = 0)::text";
+            standby.query_until(offset, "true").await;
+        }
+        let crash = Job::Stop {
+            mode: StopMode::Immediate,
+            checkpoint_first: false,
+            timeout: Some(TIMEOUT),
+            why: StopReason::TooSlow,
+        };
+        assert_eq!(a.job(crash).await, JobEnd::Stopped { shutdown: None });
+        for obstacle in &obstacles {
+            std::fs::remove_dir(obstacle).expect("there");
+        }
+
+        assert_eq!(b.job(promote(1)).await, JobEnd::Done);
+        let follow = b.upstream();
+        assert_eq!(c.job(Job::Follow { follow }).await, JobEnd::Done);
+        let follows =
+            "SELECT count(*) FROM pg_stat_replication WHERE replay_lsn = pg_current_wal_lsn()";
+        let until = std::time::Instant::now() + TIMEOUT;
+        while b.query(follows).await.as_deref() != Some("1") {
+            assert!(std::time::Instant::now() < until, "c does not follow");
+            // PostgreSQL may panic when it gives up the record. The HA rules then start it again.
+            if c.guardian.postmaster().is_none() {
+                let (follow, timeout) = (b.upstream(), TIMEOUT);
+                c.job(Job::StartStandby { follow, timeout }).await;
+            }
+            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        }
+    });
+}
