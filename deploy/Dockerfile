@@ -185,8 +185,9 @@ RUN mkdir -p /etc/postgresql-common; \
     install -d -m 700 -o 15432 -g 15432 /var/lib/postgresql/data; \
     install -d -m 750 -o 15432 -g 15432 /var/lib/pgbackrest /var/log/pgbackrest /var/spool/pgbackrest
 COPY --from=programs /programs/ /
-COPY --from=pgmq /pgmq/ /
 COPY deploy/gardenos-prod/postgres/ /usr/local/share/gardenos/
+# The last COPY: without pgmq it changes nothing, and Docker's classic builder would then fail in the next one.
+COPY --from=pgmq /pgmq/ /
 ARG PIGSTY=no
 RUN [ "$PIGSTY" != yes ] || bash /usr/local/share/gardenos/add-pigsty "$PG_MAJOR"
 ENV PATH=/usr/lib/postgresql/bin:$PATH LANG=en_US.UTF-8 PATRONICTL_CONFIG_FILE=/etc/gardenos/agent
