@@ -134,7 +134,7 @@ show_choices() {
     ! moving || say "--rehearse lists the objects that the migration changes or omits"
 }
 
-# check_settings: comes first, because the other checks use the values. Bad settings must not prevent a rollback, or
+# check_settings: comes early, because the later checks use the values. Bad settings must not prevent a rollback, or
 # a copy of the secrets.
 check_settings() {
     local file=$received/settings name check_options=()
@@ -146,7 +146,11 @@ check_settings() {
     [ ! -e "$file" ] || GARDENOS_ENV=$file GARDENOS_ENV_NAME=$name bash "$here/../scripts/check-settings" "${check_options[@]}" || exit 1
 }
 
+# A way back, a copy of the secrets and a recovery replace no release.
+check_release() { case $MODE in rollback | undo | save-secrets | recover) ;; *) refuse_earlier_release ;; esac; }
+
 check() {
+    check_release
     check_settings
     detect
     check_system

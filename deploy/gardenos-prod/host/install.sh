@@ -20,7 +20,7 @@ unpack_files() {
     install -d -m 700 "$base"
     install -d -m 755 "$base/deploy"
     # Files that the archive lacks must not be built. Cargo and BuildKit recognize a change by a file's time.
-    (cd "$base" && rm -rf "${sources[@]}" deploy/docker deploy/gardenos-prod/{host,postgres,scripts/drill.sh,systemd/gardenos-{backup@,restore-drill}*})
+    (cd "$base" && rm -rf "${sources[@]}" deploy/docker deploy/gardenos-prod/{host,postgres,scripts/hand-over-backups})
     tar -C "$base" --touch -xf -
     sync -f "$base"
 }

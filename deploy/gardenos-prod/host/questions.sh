@@ -29,7 +29,7 @@ ask_about_sign_ups() {
     ! moving || read_old_services
     [[ $(copied SMTP_HOST GOTRUE_SMTP_HOST) != *.* ]] || return 0
     disabled=$(copied DISABLE_SIGNUP GOTRUE_DISABLE_SIGNUP)
-    if inherits_open_sign_up || [[ $disabled =~ $false && ! $(copied ENABLE_EMAIL_AUTOCONFIRM GOTRUE_MAILER_AUTOCONFIRM) =~ $false ]]; then
+    if [[ $disabled =~ $false && ! $(copied ENABLE_EMAIL_AUTOCONFIRM GOTRUE_MAILER_AUTOCONFIRM) =~ $false ]]; then
         warn "as before, anyone can sign up with any address, because there is no mail server to verify it; --sign-ups closed ends that"
         [ "$ASK" = no ] || ask SIGN_UPS closed open "Close sign-ups? Existing users can still log in."
     elif [ -z "$disabled" ] && ! in_use; then

@@ -93,11 +93,10 @@ part_address() {
     esac
 }
 
-# inherits_open_sign_up: whether Auth was configured by version 0.5.0, in which an empty DISABLE_SIGNUP meant false even
-# without a mail server.
-inherits_open_sign_up() {
-    [ -z "$(setting DISABLE_SIGNUP)$(setting SMTP_HOST)" ] && [ ! -e "$stack/runtime/applied" ] &&
-        grep -qs ' setenv GARDENOS_AUTH ' "$stack/runtime/gateway/10-parts.cfg"
+# refuse_earlier_release: only version 0.6.0 hands the backups over from the timers to the agents, and then removes these files.
+refuse_earlier_release() {
+    [[ ! -e $stack/runtime/postgres-1/40-backup.yml && ! -e $stack/runtime/postgres-1/restore-wal ]] ||
+        die "this stack is older than version 0.6.0, or its update to 0.6.0 is unfinished, so nothing was changed. Complete an update with the files of 0.6.0 (git checkout 94ee1563), and then update again: docs/upgrading.md"
 }
 
 # parts: prints the enabled components.

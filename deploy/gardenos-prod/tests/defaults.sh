@@ -33,12 +33,6 @@ sign_up_needs_mail() {
     sign_up_is closed ENABLE_EMAIL_AUTOCONFIRM=true
     sign_up_is open SMTP_HOST=mail.example.org
     sign_up_is open DISABLE_SIGNUP=false
-    # Version 0.5.0 has not written this directory.
-    rm -r "$stack/runtime/applied"
-    sign_up_is open
-    sign_up_is closed COMPOSE_PROFILES=etcd3
-    rm -r "$stack/runtime/applied"
-    sign_up_is closed COMPOSE_PROFILES=etcd3,supabase
     cp -p "$work/settings.sign-up" "$stack/.env.production"
     configure
 }

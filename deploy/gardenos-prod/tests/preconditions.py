@@ -82,7 +82,7 @@ class Preconditions(unittest.TestCase):
                      "upgrade-major --done --dry-run", "rotate-secrets --keys --dry-run", "rotate-secrets --key", "reload --dry-run",
                      "reload --signals-only haproxy", "backup full --dry-run", "backup ful", "backup-files full --dry-run", "purge-files --dry-run",
                      "repair-files --dry-run", "restore-cluster --back --finish --yes", "restore-cluster --dry-run", "restore-drill --dry-run",
-                     "create-from-backup --dry-run", "hand-over-backups --schedule now", "make-certs --renew-ca --dry-run", "make-certs --check soon",
+                     "create-from-backup --dry-run", "make-certs --renew-ca --dry-run", "make-certs --check soon",
                      "public-certificate --force --dry-run", "configure --dry-run", "prepare --dry-run", "make-secrets --dry-run",
                      "compute-parameters --dry-run", "../../kubernetes/forget-node garden node3 --dry-run", "../../kubernetes/prepare --dry-run",
                      "../../kubernetes/gardenos/prepare --dry-run", "../../kubernetes/add-application dir shop"]:
@@ -90,6 +90,28 @@ class Preconditions(unittest.TestCase):
                 before = self.files(self.stack)
                 self.assertRegex(self.script(line, 1), r"^error: .*(--help|\||choose one|number of days).*\n$")
                 self.assertEqual((self.calls, self.files(self.stack) == before), ("", True))
+
+    def check_host(self, mode: str) -> str:
+        """Runs the deployment's check of this stack, up to the settings."""
+        code = 'source "$0/scripts/lib.sh"; source "$0/host/check.sh"; check_settings() { die passed; }; MODE=$1; check'
+        return subprocess.run(["bash", "-euc", code, self.stack, mode], capture_output=True, text=True, check=False).stderr
+
+    def test_no_update_skips_a_release(self) -> None:
+        self.assertIn("passed", self.check_host("deploy"))
+        node = self.stack / "runtime/postgres-1"
+        node.mkdir()
+        # The second file remains alone if the update to 0.6.0 is interrupted.
+        for mark in ["40-backup.yml", "restore-wal"]:
+            (node / mark).touch()
+            before = self.files(self.stack)
+            for line in ["prepare", "configure", "upgrade-nodes"]:
+                self.assertIn("files of 0.6.0", self.script(line, 1))
+                self.assertEqual((self.calls, self.files(self.stack)), ("", before))
+            for mode in ["deploy", "dry-run", "rehearse", "verify"]:
+                self.assertIn("files of 0.6.0", self.check_host(mode))
+            for mode in ["rollback", "undo", "save-secrets"]:
+                self.assertIn("passed", self.check_host(mode))
+            (node / mark).unlink()
 
     def test_a_single_member_of_etcd_is_not_replaced(self):
         settings = self.stack / ".env.production"
