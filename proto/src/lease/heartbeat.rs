@@ -68,7 +68,7 @@ impl Plan {
         watch.heartbeat(sight.is_some(), now);
         Some(Heartbeat {
             leader: self.leader.clone(),
-            cluster: Some(cluster.to_owned()),
+            cluster: cluster.to_owned(),
             lease_ms: millis(now.until(self.deadline)),
             next_ms: millis(self.every),
             sight,
@@ -126,8 +126,7 @@ impl Listener {
         at: MonoTime,
     ) -> Option<Received> {
         let own = watch.sight();
-        // Heartbeats from earlier versions of the agent have no `cluster` field.
-        let foreign = heartbeat.cluster.as_ref().is_some_and(|c| c != cluster)
+        let foreign = heartbeat.cluster != cluster
             || (own.zip(heartbeat.sight)).is_some_and(|(a, b)| a.cluster_id != b.cluster_id);
         // Reject a late heartbeat: it may have been queued while this process was suspended, so it
         // does not show that the sender still leads.
@@ -171,7 +170,7 @@ mod tests {
     fn heartbeats_of_another_cluster_and_late_ones_do_not_count() {
         let ours = Heartbeat {
             leader: "a".into(),
-            cluster: Some("/service/demo/".into()),
+            cluster: "/service/demo/".into(),
             lease_ms: 5_000,
             next_ms: 600,
             sight: watch().sight(),
@@ -186,9 +185,8 @@ mod tests {
             received.is_some()
         };
         assert!(counts(|_| (), 1));
-        assert!(counts(|h| h.cluster = None, 1), "an earlier version");
         assert!(!counts(|_| (), 11));
-        assert!(!counts(|h| h.cluster = Some("/service/other/".into()), 1));
+        assert!(!counts(|h| h.cluster = "/service/other/".into(), 1));
         assert!(!counts(
             |h| h.sight.iter_mut().for_each(|s| s.cluster_id = 8),
             1

@@ -58,9 +58,8 @@ impl Sight {
 pub struct Heartbeat {
     /// The name of the leader.
     pub leader: MemberName,
-    /// The prefix of its cluster's keys in etcd. Earlier versions do not send it.
-    #[serde(default)]
-    pub cluster: Option<String>,
+    /// The prefix of its cluster's keys in etcd.
+    pub cluster: String,
     /// The remaining time of the leader's lease, in milliseconds.
     pub lease_ms: u64,
     /// Milliseconds until the next heartbeat, at most.
@@ -160,7 +159,7 @@ mod tests {
         let keys = [("record", 5), ("leader", 5), ("status", 7)];
         let mut heartbeat = Heartbeat {
             leader: "a".into(),
-            cluster: None,
+            cluster: "/service/demo/".into(),
             lease_ms: 5_000,
             next_ms: 400,
             sight: Sight::of(&watched(&keys)),
