@@ -119,7 +119,7 @@ fn electing(names: &[&str]) -> Fixture {
 }
 
 fn released() -> Value {
-    json!({"garden": {"protocol": 1, "record": true, "fence": true, "challenge": true, "defaults": true}})
+    json!({"garden": {"protocol": 1, "record": true, "fence": true, "defaults": true}})
 }
 
 /// The winner of a quorum failover, if node2 and node3 have disconnected with these positions and backlogs.

@@ -30,7 +30,7 @@ fn record(changes: Value) -> String {
 fn agent(name: &str, address: &str) -> String {
     let mut record: Value = serde_json::from_str(&member(name, "replica").1).expect("JSON");
     record["api_url"] = json!(url(address));
-    record["garden"] = json!({"protocol": 1, "record": true, "fence": true, "challenge": true});
+    record["garden"] = json!({"protocol": 1, "record": true, "fence": true});
     record.to_string()
 }
 

@@ -11,7 +11,6 @@ pub fn capabilities() -> Capabilities {
         protocol: PROTOCOL,
         record: true,
         fence: true,
-        challenge: true,
         defaults: true,
         damage: true,
     }

@@ -28,10 +28,6 @@ pub struct Capabilities {
     /// Supports quorum failover: synchronous standbys disconnect from an unresponsive leader, and
     /// replace it before its lease expires.
     pub fence: bool,
-    /// Can demand a renewal of the leader lock (`/record`) when the leader seems to have failed, so
-    /// that the leader need not rewrite that key periodically. Only version 0.5.0 reads this field.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub challenge: bool,
     /// Applies the defaults of synchronous commits, and publishes its choices.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub defaults: bool,

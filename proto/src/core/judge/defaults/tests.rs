@@ -17,7 +17,7 @@ fn member(choices: &[&str]) -> Value {
 
 fn released() -> Value {
     let mut record = member(&[]);
-    record["garden"] = json!({"protocol": 1, "record": true, "fence": true, "challenge": true});
+    record["garden"] = json!({"protocol": 1, "record": true, "fence": true});
     record
 }
 
