@@ -215,11 +215,6 @@ fn a_primary_without_a_rival_takes_the_lock_again_when_a_pause_ends() {
     ));
     let rival = record("node2", "held").to_string();
     assert!(is_stopped(resumed(0).key("record", Some(&rival))));
-    let (key, released) = member("node2", "replica");
-    let mut released: Value = serde_json::from_str(&released).expect("a member key");
-    released["garden"] = json!({"protocol": 1, "record": true, "fence": true});
-    let beside_released = resumed(0).key(&key, Some(&released.to_string()));
-    assert!(is_stopped(beside_released), "0.5.0 would not wait");
     // etcd was restored, and names us again.
     assert!(is_stopped(
         resumed(0).with(|scene| scene.m.epoch_seen = Epoch(4))

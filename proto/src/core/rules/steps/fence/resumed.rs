@@ -41,9 +41,5 @@ pub fn reclaims_until(cx: &Context) -> Option<MonoTime> {
         && cx.seen.job.is_none()
         && cx.memory.stepping_down.is_none()
         && !cx.seen.requests.shutdown;
-    // Version 0.5.0, which lacks this capability, holds its election whatever our member key shows.
-    let mut members = view.members.values();
-    let is_awaited = cx.commits_wait()
-        || members.all(|member| member.record.capabilities.is_none_or(|c| c.defaults));
-    (has_run_out && has_no_rival && stays && is_awaited).then_some(until)
+    (has_run_out && has_no_rival && stays).then_some(until)
 }
