@@ -34,6 +34,7 @@
 
 pub mod archive;
 pub mod archive_wait;
+pub mod causes;
 pub mod config;
 pub mod core;
 pub mod dcs;

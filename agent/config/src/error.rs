@@ -108,14 +108,7 @@ impl ConfigError {
 
     /// The error and its causes in one line.
     pub fn line(&self) -> String {
-        let mut line = self.to_string();
-        let mut cause = std::error::Error::source(self);
-        while let Some(error) = cause {
-            line.push_str(": ");
-            line.push_str(&error.to_string());
-            cause = error.source();
-        }
-        line
+        proto::causes::chain(self)
     }
 }
 

@@ -7,6 +7,8 @@ use garden_config::ConfigError;
 use proto::lease::peer::Identity;
 use std::io;
 
+pub use proto::causes::chain;
+
 /// The server that has responded at a member's REST address, although it is not that member.
 #[derive(Debug, thiserror::Error)]
 #[error("its address belongs to {0}")]
@@ -221,18 +223,6 @@ pub fn lists<T>(
 /// The error for a confirmation that the operator has declined.
 pub fn declined<T>(text: impl Into<String>) -> CtlResult<T> {
     Err(CtlError::Declined(text.into()))
-}
-
-/// An error and its causes in one line.
-pub fn chain(err: &dyn std::error::Error) -> String {
-    let mut text = err.to_string();
-    let mut source = err.source();
-    while let Some(cause) = source {
-        text.push_str(": ");
-        text.push_str(&cause.to_string());
-        source = cause.source();
-    }
-    text
 }
 
 #[cfg(test)]

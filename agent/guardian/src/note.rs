@@ -74,19 +74,7 @@ macro_rules! note {
 }
 pub(crate) use note;
 
-/// An error with its causes, on one line.
-pub fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        let more = error.to_string();
-        if !text.ends_with(&more) {
-            text = format!("{text}: {more}");
-        }
-        cause = error.source();
-    }
-    text
-}
+pub use proto::causes::chain;
 
 /// Sets the formatter for log lines.
 pub fn print_with(printer: Box<dyn Printer>) {

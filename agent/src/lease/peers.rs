@@ -14,6 +14,7 @@ use garden_config::CtlConfig;
 use garden_report::rest::json::to_text;
 use garden_report::rest::{MemberReport, peer};
 use hyper::{Method, StatusCode};
+use proto::causes::chain;
 use proto::core::seen::{Host, PeerAnswer, PeerStatus, Refusal};
 use proto::ids::MemberName;
 use proto::lease::peer::{ClusterIdentity, Identity};
@@ -260,10 +261,7 @@ impl Peers {
             let client = self.client();
             requests.spawn(async move {
                 let error = client.request(Method::GET, &url, None, limit).await.err()?;
-                Some((
-                    name,
-                    format!("at {url}: {}", garden_guardian::note::chain(&error)),
-                ))
+                Some((name, format!("at {url}: {}", chain(&error))))
             });
         }
         requests.join_all().await.into_iter().flatten().collect()
@@ -389,16 +387,6 @@ fn no_line(err: HttpError) -> NoLine {
             None => NoLine::Failed(chain(&err)),
         },
     }
-}
-
-pub(crate) fn chain(err: &dyn std::error::Error) -> String {
-    let mut text = err.to_string();
-    let mut source = err.source();
-    while let Some(cause) = source {
-        text.push_str(&format!(": {cause}"));
-        source = cause.source();
-    }
-    text
 }
 
 pub(crate) fn parse_status(response: &HttpResponse) -> PeerStatus {

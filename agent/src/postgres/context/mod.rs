@@ -29,6 +29,7 @@ use garden_config::AgentConfig;
 use lost_records::Lost;
 use monitor_connection::MonitorConnection;
 use progress::Meter;
+pub(crate) use proto::causes::chain;
 use proto::config::ClusterConfig;
 use proto::core::reason::{Cause, Diagnosis};
 use proto::core::seen::{Job, JobEnd};
@@ -437,21 +438,6 @@ pub(crate) fn in_path(program: &str, path: Option<OsString>) -> PathBuf {
     candidates
         .find(|candidate| candidate.is_absolute() && candidate.is_file())
         .unwrap_or_else(|| PathBuf::from(program))
-}
-
-/// An error with its sources on one line.
-pub(crate) fn chain(err: &dyn std::error::Error) -> String {
-    let mut text = err.to_string();
-    let mut source = err.source();
-    while let Some(inner) = source {
-        let said = inner.to_string();
-        if !text.ends_with(&said) {
-            text.push_str(": ");
-            text.push_str(&said);
-        }
-        source = inner.source();
-    }
-    text
 }
 
 #[cfg(test)]

@@ -2,12 +2,12 @@
 
 use super::collect::ASK_LIMIT;
 use crate::clock;
-use crate::lease::peers::chain;
 use crate::rest::shared::Shared;
 use garden_client::http::{HttpClient, HttpError, sibling_url};
 use garden_report::findings::{self, Replies, Reply};
 use garden_report::overview::Facts;
 use hyper::Method;
+use proto::causes::chain;
 use proto::ids::MemberName;
 use proto::time::MonoTime;
 use std::time::Duration;

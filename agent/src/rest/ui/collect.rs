@@ -4,7 +4,6 @@
 //! Nothing is sent to etcd: the page needs no authentication, and must not load the connections on
 //! which the leader lease depends.
 
-use crate::lease::peers::chain;
 use crate::rest::report;
 use crate::rest::shared::Shared;
 use garden_client::http::{HttpClient, HttpError, sibling_url, tls_failure};
@@ -15,6 +14,7 @@ use garden_report::rest::MemberReport;
 use garden_report::rest::live::{self, Answer};
 use garden_report::rest::{Published, records};
 use hyper::Method;
+use proto::causes::chain;
 use proto::core::judge::defaults;
 use proto::dcs::{ClusterView, MemberRecord};
 use proto::ids::MemberName;
