@@ -30,6 +30,7 @@ pub mod merge;
 pub mod notify;
 mod origins;
 pub mod placeholders;
+pub mod programs;
 pub mod rules;
 pub mod schema;
 pub mod secret;

@@ -163,9 +163,7 @@ fn is_missing(program: &str) -> bool {
         .chars()
         .all(|c| c.is_alphanumeric() || "/_-.".contains(c))
         && !SHELL.contains(&program);
-    let path = std::env::var_os("PATH").unwrap_or_else(|| "/usr/bin:/bin".into());
     is_plain
         && (program.starts_with('/') || !program.contains('/'))
-        && std::env::split_paths(&path)
-            .all(|dir| access(&dir.join(program), AccessFlags::X_OK).is_err())
+        && garden_config::programs::find(program).is_none()
 }

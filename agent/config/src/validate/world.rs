@@ -1,10 +1,10 @@
 //! Checks of the machine: ports, programs and addresses. Connections and programs have timeouts.
 
+use crate::programs;
 use crate::value::{python_text, split_host_port};
 use serde_json::{Map, Value};
 use std::io::{Read as _, Write as _};
 use std::net::{TcpStream, ToSocketAddrs as _};
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -101,15 +101,7 @@ impl<'a> World<'a> {
         if name.is_empty() {
             return None;
         }
-        match self.bin_dir {
-            Some(dir) => Some(Path::new(dir).join(name)).filter(|path| is_executable(path)),
-            None => {
-                let path = std::env::var_os("PATH")?;
-                std::env::split_paths(&path)
-                    .map(|dir| dir.join(name))
-                    .find(|p| is_executable(p))
-            }
-        }
+        programs::find(Path::new(self.bin_dir.unwrap_or_default()).join(name))
     }
 
     /// The major version of the installed server, as `PG_VERSION` has it.
@@ -177,11 +169,6 @@ fn is_loopback(etcd: &Map<String, Value>) -> bool {
         host.is_some_and(|host| matches!(host.as_str(), "127.0.0.1" | "localhost" | "::1"))
     };
     !addresses.is_empty() && addresses.iter().all(is_local)
-}
-
-fn is_executable(path: &Path) -> bool {
-    path.metadata()
-        .is_ok_and(|found| found.is_file() && found.permissions().mode() & 0o111 != 0)
 }
 
 /// Prints lines to stderr. Write errors are ignored, because they cannot be reported anywhere.

@@ -10,7 +10,7 @@ use crate::output::diff;
 use crate::output::terminal::{Screen, Tone};
 use crate::say;
 use garden_config::limits::{self, Excess, Limit};
-use garden_config::{characters, dynamic, merge, rules, text, value, yaml};
+use garden_config::{characters, dynamic, merge, programs, rules, text, value, yaml};
 use proto::config::ClusterConfig;
 use proto::dcs::{Compare, Key, Op, Txn};
 use serde_json::{Map, Value};
@@ -260,9 +260,7 @@ fn editor() -> CtlResult<Vec<String>> {
     if let Some(words) = named.filter(|words| !words.is_empty()) {
         return Ok(words);
     }
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let found =
-        |name: &&str| std::env::split_paths(&path).any(|dir| Path::is_file(&dir.join(name)));
+    let found = |name: &&str| programs::find(name).is_some();
     match ["editor", "vi"].into_iter().find(found) {
         Some(name) => Ok(vec![name.to_owned()]),
         None => says(

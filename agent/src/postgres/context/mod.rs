@@ -25,7 +25,7 @@ use commit_proof::CommitProof;
 use control_cache::Known;
 use disk_end::DiskEnd;
 use disk_proof::DiskProof;
-use garden_config::AgentConfig;
+use garden_config::{AgentConfig, programs};
 use lost_records::Lost;
 use monitor_connection::MonitorConnection;
 use progress::Meter;
@@ -35,7 +35,6 @@ use proto::core::reason::{Cause, Diagnosis};
 use proto::core::seen::{Job, JobEnd};
 use reload_retry::Reloads;
 use std::collections::BTreeMap;
-use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -294,7 +293,7 @@ impl PgContext {
             .map_or(name, String::as_str);
         match &config.postgresql.bin_dir {
             Some(dir) if !dir.as_os_str().is_empty() => dir.join(program),
-            Some(_) | None => in_path(program, std::env::var_os("PATH")),
+            Some(_) | None => programs::find(program).unwrap_or_else(|| program.into()),
         }
     }
 
@@ -431,32 +430,9 @@ pub(crate) fn parse_version(text: &str) -> Option<u32> {
     after.get(..digits)?.parse().ok()
 }
 
-/// The first file of this name in the directories of `path`.
-pub(crate) fn in_path(program: &str, path: Option<OsString>) -> PathBuf {
-    let path = path.unwrap_or_default();
-    let mut candidates = std::env::split_paths(&path).map(|dir| dir.join(program));
-    candidates
-        .find(|candidate| candidate.is_absolute() && candidate.is_file())
-        .unwrap_or_else(|| PathBuf::from(program))
-}
-
 #[cfg(test)]
 mod tests {
-    use super::{in_path, parse_version};
-    use std::path::PathBuf;
-
-    /// The guardian does not search `PATH`, so it cannot start a program by its bare name.
-    #[test]
-    fn without_bin_dir_a_program_is_resolved_through_path() {
-        let path = Some("/nonexistent:relative:/usr/bin:/bin".into());
-        let found = in_path("sh", path.clone());
-        assert!(found.is_absolute() && found.is_file(), "{found:?}");
-        assert_eq!(
-            in_path("no-such-program", path),
-            PathBuf::from("no-such-program")
-        );
-        assert_eq!(in_path("sh", None), PathBuf::from("sh"));
-    }
+    use super::parse_version;
 
     #[test]
     fn versions_are_read_from_releases_betas_and_packages() {

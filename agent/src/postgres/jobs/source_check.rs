@@ -10,11 +10,10 @@ use super::trial_backup;
 use super::wipe::By;
 use crate::postgres::connect::remote_sql::{RemoteSql, literal};
 use crate::postgres::connect::{self, Role};
-use crate::postgres::context::{chain, in_path};
+use crate::postgres::context::chain;
 use crate::postgres::shared::{JobCx, JobError};
 use garden_client::postgres::ConnectError;
 use garden_config::ReplicaMethod;
-use nix::unistd::{AccessFlags, access};
 use proto::core::seen::{Failure, Upstream};
 use proto::ids::MemberName;
 use std::time::Duration;
@@ -87,10 +86,8 @@ fn can_run(method: &ReplicaMethod) -> bool {
     let ReplicaMethod::Custom(custom) = method else {
         return true;
     };
-    custom.command.first().is_some_and(|program| {
-        let path = in_path(program, std::env::var_os("PATH"));
-        path.is_file() && access(&path, AccessFlags::X_OK).is_ok()
-    })
+    let program = custom.command.first();
+    program.and_then(garden_config::programs::find).is_some()
 }
 
 /// Takes what `pg_basebackup` will take, and gives it back: two WAL senders and a slot.
