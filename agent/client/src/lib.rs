@@ -6,6 +6,7 @@
 
 pub mod disk;
 pub mod dns;
+pub mod durable;
 pub mod etcd;
 pub mod http;
 pub mod pooler;

@@ -4,11 +4,10 @@
 //! replays to the same decision, with the same text hidden.
 
 use super::MODE;
+use garden_client::durable::{self, Access};
 use garden_config::hidden::{HIDDEN, hide};
 use serde_json::{Map, Value};
-use std::fs::OpenOptions;
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io;
 use std::path::Path;
 
 /// How a line ends if its secrets are hidden. Versions up to 0.5.0 wrote lines without it.
@@ -65,12 +64,8 @@ pub(super) fn hide_in_file(path: &Path) -> io::Result<()> {
         .lines()
         .filter_map(|old| serde_json::from_str(old).ok());
     let text: String = entries.map(line).collect();
-    let (new, mut options) = (path.with_extension("new"), OpenOptions::new());
-    options.write(true).create(true).truncate(true).mode(MODE);
-    let mut file = options.open(&new)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    std::fs::rename(new, path)
+    let new = path.with_extension("new");
+    durable::write(path, &new, text.as_bytes(), Access::mode(MODE))
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! A cache of the members' addresses, for use while etcd is unavailable. It is one file in the user's cache directory,
 //! and is rewritten when the members of a cluster change.
 
+use garden_client::durable::{self, Access};
 use proto::ids::MemberName;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
@@ -39,12 +40,10 @@ pub fn keep(file: &Path, cluster: &str, members: &Contacts) {
         return;
     };
     let _ = std::fs::create_dir_all(directory);
-    // The rename is atomic, so a concurrent reader sees either the old or the new file.
+    // Several commands may write at once.
     let new = file.with_extension(format!("{}.new", std::process::id()));
-    let written = std::fs::write(&new, Value::Object(all).to_string());
-    if written.and_then(|()| std::fs::rename(&new, file)).is_err() {
-        let _ = std::fs::remove_file(&new);
-    }
+    let text = Value::Object(all).to_string();
+    let _ = durable::write(file, &new, text.as_bytes(), Access::mode(0o600));
 }
 
 fn read(file: &Path) -> Map<String, Value> {

@@ -36,8 +36,7 @@ impl Partial {
             Err(_) if file.symlink_metadata().is_err() => fs::rename(&self.1, file)?,
             linked => linked?,
         }
-        let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty());
-        File::open(dir.unwrap_or(Path::new(".")))?.sync_all()
+        garden_client::durable::sync_parent(file)
     }
 }
 

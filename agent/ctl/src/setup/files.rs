@@ -2,22 +2,18 @@
 
 use crate::error::{CtlError, CtlResult, says};
 use crate::say;
+use garden_client::durable::{self, sync_parent};
 use nix::errno::Errno;
 use nix::libc;
 use nix::unistd::{Group, User};
 use std::ffi::CString;
-use std::fs::{self, File, OpenOptions, Permissions};
-use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 
-/// Who owns a file, and who may use it. An owner of `None` is the user who runs the command.
+/// Who owns a file, and who may use it.
 #[derive(Clone, Copy, Debug)]
-pub struct Access {
-    mode: u32,
-    user: Option<u32>,
-    group: Option<u32>,
-}
+pub struct Access(durable::Access);
 
 impl Access {
     /// Everybody may read the file.
@@ -28,20 +24,16 @@ impl Access {
     pub const PROGRAM: Self = Self::mode(0o755);
 
     const fn mode(mode: u32) -> Self {
-        Self {
-            mode,
-            user: None,
-            group: None,
-        }
+        Self(durable::Access::mode(mode))
     }
 
     /// The group of a service may read the file.
     pub fn group(name: &str) -> CtlResult<Self> {
         match Group::from_name(name) {
-            Ok(Some(group)) => Ok(Self {
+            Ok(Some(group)) => Ok(Self(durable::Access {
                 group: Some(group.gid.as_raw()),
-                ..Self::mode(0o640)
-            }),
+                ..durable::Access::mode(0o640)
+            })),
             Ok(None) | Err(_) => no_account("group", name),
         }
     }
@@ -49,31 +41,26 @@ impl Access {
     /// Only the user of a service may read the file.
     pub fn user(name: &str) -> CtlResult<Self> {
         match User::from_name(name) {
-            Ok(Some(user)) => Ok(Self {
+            Ok(Some(user)) => Ok(Self(durable::Access {
                 mode: 0o600,
                 user: Some(user.uid.as_raw()),
                 group: Some(user.gid.as_raw()),
-            }),
+            })),
             Ok(None) | Err(_) => no_account("user", name),
         }
     }
 
     /// Whoever may read the file may also run it.
     pub fn executable(self) -> Self {
-        Self {
-            mode: self.mode | ((self.mode & 0o444) >> 2),
-            ..self
-        }
+        let mode = self.0.mode | ((self.0.mode & 0o444) >> 2);
+        Self(durable::Access { mode, ..self.0 })
     }
 
     /// That of an existing file.
     pub fn of(path: &Path) -> CtlResult<Self> {
-        let found = fs::metadata(path).map_err(failed("read", path))?;
-        Ok(Self {
-            mode: found.mode() & 0o777,
-            user: Some(found.uid()),
-            group: Some(found.gid()),
-        })
+        durable::Access::of(path)
+            .map(Self)
+            .map_err(failed("read", path))
     }
 }
 
@@ -154,9 +141,8 @@ pub fn remove(path: impl AsRef<Path>) -> CtlResult<()> {
 
 /// Renames durably.
 pub fn rename(from: &Path, to: &Path) -> CtlResult<()> {
-    let dir = to.parent().filter(|dir| !dir.as_os_str().is_empty());
     fs::rename(from, to)
-        .and_then(|()| File::open(dir.unwrap_or(Path::new(".")))?.sync_all())
+        .and_then(|()| sync_parent(to))
         .map_err(failed("write", to))
 }
 
@@ -176,7 +162,7 @@ pub fn exchange(one: &Path, other: &Path) -> CtlResult<()> {
                 libc::RENAME_EXCHANGE,
             )
         })?;
-        File::open(other.parent().unwrap_or(Path::new("/")))?.sync_all()
+        sync_parent(other)
     })();
     exchanged.map_err(failed("replace", other))
 }
@@ -184,21 +170,7 @@ pub fn exchange(one: &Path, other: &Path) -> CtlResult<()> {
 /// Replaces a file. A running program keeps the former one.
 pub fn write(path: impl AsRef<Path>, content: impl AsRef<[u8]>, access: Access) -> CtlResult<()> {
     let (path, new) = (path.as_ref(), unfinished(path.as_ref()));
-    remove(&new)?;
-    let written = (|| {
-        let mut options = OpenOptions::new();
-        let mut file = options
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(&new)?;
-        file.write_all(content.as_ref())?;
-        file.set_permissions(Permissions::from_mode(access.mode))?;
-        fchown(&file, access.user, access.group)?;
-        file.sync_all()
-    })();
-    written.map_err(failed("write", path))?;
-    rename(&new, path)
+    durable::write(path, &new, content.as_ref(), access.0).map_err(failed("write", path))
 }
 
 /// Writes a file if it differs, and reports that.

@@ -1,9 +1,12 @@
 //! Writes and removes small files atomically and durably.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use garden_client::durable::{self, Access};
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+
+pub(crate) use garden_client::durable::sync_parent;
 
 /// The mode for new files in PGDATA: 0640 if the directory allows group access, otherwise 0600.
 pub fn file_mode(dir: &Path) -> u32 {
@@ -13,27 +16,14 @@ pub fn file_mode(dir: &Path) -> u32 {
     }
 }
 
-/// Writes a file durably: temporary file beside it, fsync, rename, fsync of the directory. After a
-/// crash at any moment there is the old file or the new one, never a torn one.
+/// Writes a file durably, by way of `NAME.new`.
 pub fn write_durably(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     let name = path
         .file_name()
         .map(|n| n.to_string_lossy())
         .unwrap_or_default();
     let temporary = path.with_file_name(format!("{name}.new"));
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(mode)
-        .open(&temporary)?;
-    // `mode` above is reduced by the umask, and ignored if the file already exists.
-    file.set_permissions(fs::Permissions::from_mode(mode))?;
-    file.write_all(content)?;
-    file.sync_all()?;
-    drop(file);
-    fs::rename(&temporary, path)?;
-    sync_parent(path)
+    durable::write(path, &temporary, content, Access::mode(mode))
 }
 
 /// Removes a file and makes that durable; it is no error when there is none.
@@ -42,13 +32,6 @@ pub fn remove_durably(path: &Path) -> io::Result<()> {
         Ok(()) => sync_parent(path),
         Err(err) if err.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(err) => Err(err),
-    }
-}
-
-pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
-    match path.parent().filter(|dir| !dir.as_os_str().is_empty()) {
-        Some(dir) => File::open(dir)?.sync_all(),
-        None => Ok(()),
     }
 }
 
@@ -80,18 +63,5 @@ pub(in crate::postgres) fn copy_durably(
     check: impl FnOnce() -> io::Result<()>,
 ) -> io::Result<()> {
     let partial = to.with_file_name("copying");
-    let copy = || {
-        let mut options = OpenOptions::new();
-        options.write(true).create(true).truncate(true).mode(0o600);
-        let mut target = options.open(&partial)?;
-        io::copy(&mut File::open(from)?, &mut target)?;
-        target.sync_all()?;
-        check()?;
-        fs::rename(&partial, to)?;
-        sync_parent(to)
-    };
-    copy().inspect_err(|_| {
-        // If this fails, the next copy replaces the file.
-        let _ = fs::remove_file(&partial);
-    })
+    durable::write_if(to, &partial, File::open(from)?, Access::mode(0o600), check)
 }
