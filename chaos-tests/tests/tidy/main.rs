@@ -6,6 +6,7 @@ mod crates;
 mod layers;
 mod pages;
 mod places;
+mod plumbing;
 mod sizes;
 
 use std::path::{Path, PathBuf};
