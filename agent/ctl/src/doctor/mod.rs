@@ -170,7 +170,7 @@ impl Patient<'_> {
     /// The problem that a member reports, with advice.
     fn trouble(&self, name: &MemberName) -> Option<String> {
         let report = self.report(name)?;
-        let (reason, advice) = overview::problems::decision(&self.cluster.scope, name, report)?;
+        let (reason, advice) = overview::problems::decision(report)?;
         // No other advice can help before that.
         if self.facts().has_full_disk(name) && !report.has_cause(Cause::DiskFull) {
             return Some(String::from("its disk is full"));

@@ -148,7 +148,7 @@ async fn own_words(
 fn words(scope: &str, name: &MemberName, document: &MemberReport) -> Vec<String> {
     let mut lines = Vec::new();
     let rule = document.rule.as_deref().unwrap_or_default();
-    let decision = problems::decision(scope, name, document);
+    let decision = problems::decision(document);
     let reason = decision.as_ref().map_or("", |(reason, _)| reason);
     lines.push(match &decision {
         None => String::from("it has just been started and has not decided anything yet"),
@@ -221,7 +221,7 @@ mod tests {
     #[test]
     fn a_failure_is_printed_once_and_with_advice() {
         let why = "start failed: postmaster 7 ended";
-        let document = json!({"rule": "wait-start", "failure": why,
+        let document = json!({"rule": "wait-start", "failure": why, "advice": "See the log of PostgreSQL",
             "reason": format!("PostgreSQL failed to start 2 times: {why}")});
         let [line] = <[String; 1]>::try_from(words(&document)).expect("one line");
         assert!(line.contains("ended. See the log of PostgreSQL"), "{line}");

@@ -387,7 +387,7 @@ fn last_decision(facts: &Facts, name: &MemberName, report: &MemberReport) -> Opt
     if facts.etcd == EtcdState::Unavailable && report.lacks_etcd() && report.cause.is_none() {
         return None;
     }
-    let (reason, action) = decision(&facts.scope, name, report)?;
+    let (reason, action) = decision(report)?;
     // Whatever else the member lacks, nothing helps before it has space.
     if facts.has_full_disk(name) && !report.has_cause(Cause::DiskFull) {
         return None;
@@ -443,16 +443,11 @@ pub fn not_reloaded(scope: &str, name: &MemberName, report: &MemberReport) -> Op
     Some(warning(Check::Agents, &fact, Some(&action)))
 }
 
-/// The reason for the last decision of a member, and the advice for it. An older agent reports only the reason.
-pub fn decision<'r>(
-    scope: &str,
-    name: &MemberName,
-    report: &'r MemberReport,
-) -> Option<(&'r str, Option<String>)> {
+/// The reason for the last decision of a member, and the advice for it.
+pub fn decision(report: &MemberReport) -> Option<(&str, Option<String>)> {
     let reason = report
         .reason
         .as_deref()
         .filter(|reason| !reason.is_empty())?;
-    let known = || advice(report.rule.as_deref()?, None, scope, name.as_str());
-    Some((reason, report.advice.clone().or_else(known)))
+    Some((reason, report.advice.clone()))
 }
