@@ -193,8 +193,8 @@ async fn refuse_last_stop(session: &Session, cluster: &Cluster) -> CtlResult<()>
     }
 }
 
-/// Fails if the leader has logical slots that it does not offer to the standbys. Such a leader runs version 0.5.0, and
-/// would not refuse the switchover itself.
+/// Fails if the leader has logical slots that it does not offer to the standbys. It would not refuse the switchover
+/// itself. Those are the slots of a database whose name is not UTF-8, to which no agent can connect.
 fn refuse_lost_slots(cluster: &Cluster) -> CtlResult<()> {
     let slots = differences::unmanaged_slots(&cluster.facts()).join(", ");
     if slots.is_empty() {
@@ -202,7 +202,7 @@ fn refuse_lost_slots(cluster: &Cluster) -> CtlResult<()> {
     }
     says(
         format!("the switchover would lose these logical slots: {slots}"),
-        "upgrade the leader's agent or add them to slots, and wait for the copies. To lose them, add --drop-logical-slots",
+        "the agents cannot copy them. To lose them, add --drop-logical-slots",
     )
 }
 
