@@ -10,6 +10,7 @@ use garden_report::events::{Event, Log, Survey};
 use garden_report::overview::receipt::Sources;
 use garden_report::rest::Published;
 use garden_report::rest::status::sample;
+use proto::core::reason::Class;
 use proto::dcs::ClusterView;
 use proto::dcs::txn::TxnOutcome;
 use proto::ids::Revision;
@@ -27,14 +28,6 @@ const WRITE_LIMIT: Duration = Duration::from_secs(3);
 
 /// A member may write this often at once, and then once in this time. etcd keeps each write until it is compacted.
 const BUDGET: (u32, Duration) = (60, Duration::from_secs(60));
-
-/// The rules of a standby in a failover that has not taken the lock yet. Its voters confirm their keys after each write.
-const ELECTING: [&str; 4] = [
-    "suspect",
-    "wait-promises",
-    "fenced-claim",
-    "leave-to-promised",
-];
 
 pub(super) struct Writer {
     etcd: Etcd,
@@ -103,7 +96,8 @@ impl Writer {
     /// Returns `Some` if etcd is known to have all that this member has to record.
     async fn round(&mut self, status: &Published) -> Option<()> {
         let is_spent = clock::now().until(self.refilled) > BUDGET.1 * BUDGET.0;
-        if is_spent || ELECTING.contains(&status.rule.as_str()) {
+        // The voters of a failover confirm their keys after each write.
+        if is_spent || Class::CutOff.includes(&status.rule) {
             return None;
         }
         let snapshot = self.etcd.watched()?;

@@ -3,7 +3,7 @@
 //! `log.deduplicate_heartbeat_logs` works only if these lines are consecutive.
 
 use crate::log::Pauses;
-use proto::core::reason::{Cause, Diagnosis, advice, with_advice};
+use proto::core::reason::{Cause, Class, Diagnosis, advice, with_advice};
 use proto::core::seen::{Sql, Upstream};
 use proto::core::{Observation, Reason};
 use proto::ids::MemberName;
@@ -74,7 +74,7 @@ impl StateLog {
             // In an election, `/leader` may still name a member whose lease has expired.
             let owner = view
                 .leader_name()
-                .filter(|_| !reason.rule().starts_with("race-"))
+                .filter(|_| !reason.kind().is(Class::Race))
                 .map_or("None", MemberName::as_str);
             let line = format!("Lock owner: {owner}; I am {me}");
             // Always emit this line before "no action": the log writer may drop it there

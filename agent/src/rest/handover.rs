@@ -10,6 +10,7 @@ use garden_report::rest::requests::Reply;
 use garden_report::rest::{HandoverKind, HandoverRequest, Published};
 use proto::config::ClusterConfig;
 use proto::core::judge::defaults;
+use proto::core::reason::Rule;
 use proto::dcs::txn::TxnOutcome;
 use proto::dcs::{ClusterView, Compare, FailoverRecord, Key, Op, Txn};
 use proto::ids::{MemberName, Revision};
@@ -298,7 +299,7 @@ pub(super) async fn cancel(State(shared): State<Arc<Shared>>) -> Answer {
         return Answer::nothing();
     };
     let failover = ClusterView::read(&snapshot).failover;
-    let prepares = shared.published().rule == "handover-prepare";
+    let prepares = Rule::of(&shared.published().rule) == Rule::HandoverPreparing;
     let Some(scheduled) = failover
         .filter(|request| request.scheduled_at.is_some() || (prepares && request.is_switchover()))
     else {

@@ -11,6 +11,7 @@ use crate::{prose, sayn};
 use garden_report::overview::change::{self, Change, Entry};
 use garden_report::overview::receipt::{self, Receipt};
 use jiff::tz::TimeZone;
+use proto::core::reason::{Class, Rule};
 use serde_json::{Value, json};
 use std::io::IsTerminal;
 
@@ -40,7 +41,7 @@ fn reinits(records: &Records) -> impl Iterator<Item = String> {
     records.documents.iter().filter_map(|(name, report)| {
         let at = report.auto_reinit_ms?;
         let orders = |entry: &&Entry| {
-            entry.member == name.as_str() && entry.rule == "auto-reinit" && entry.wall_ms <= at
+            entry.member == name.as_str() && entry.kind() == Rule::AutoReinit && entry.wall_ms <= at
         };
         let order = records.entries.iter().filter(orders);
         let why = order.max_by_key(|entry| entry.wall_ms);
@@ -111,7 +112,7 @@ fn summary(
 /// missing.
 fn not_released(change: &Change) -> bool {
     let first = change.steps.first();
-    first.is_some_and(|(_, entry)| entry.rule.starts_with("race-"))
+    first.is_some_and(|(_, entry)| entry.is(Class::Race))
 }
 
 fn headline(cluster: &Cluster, change: &Change) -> String {

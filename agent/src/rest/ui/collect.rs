@@ -16,6 +16,7 @@ use garden_report::rest::{Published, records};
 use hyper::Method;
 use proto::causes::chain;
 use proto::core::judge::defaults;
+use proto::core::reason::Class;
 use proto::dcs::{ClusterView, MemberRecord};
 use proto::ids::MemberName;
 use proto::lease::peer::{ClusterIdentity, Identity};
@@ -182,11 +183,10 @@ impl Journals {
                 continue;
             };
             documents.insert(name.clone(), report.clone());
-            let rule = report.rule.as_deref();
             let stage = Stage {
                 leader: facts.leader().cloned(),
                 timeline: record.timeline,
-                settled: rule.is_some_and(|r| r.ends_with("leading") || r.ends_with("following")),
+                settled: report.has_class(Class::Settled),
             };
             if self.0.get(name).is_some_and(|(read, _)| *read == stage) {
                 continue;

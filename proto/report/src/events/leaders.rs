@@ -6,6 +6,7 @@
 use super::{Event, Kind, Log, NAME_MAX, clip};
 use crate::overview::change::{self, Change, Entry, Step};
 use crate::overview::receipt::{self, Basis, Receipt, Sources, State};
+use proto::core::reason::{Class, Rule};
 use proto::dcs::records::REQUESTER_MAX;
 use proto::time::WallTime;
 use proto::wal::Timeline;
@@ -141,19 +142,21 @@ impl Cause {
         let rules = |own: bool| {
             let entries = change.entries.iter();
             let entries = entries.filter(move |e| (Some(&e.member) == change.from.as_ref()) == own);
-            entries.map(|entry| entry.rule.as_str())
+            entries.map(Entry::kind)
         };
         let own = rules(true).find_map(|rule| match rule {
-            "shutdown-stop" | "shutdown-release" => Some(Self::Stopped),
-            "crash-ask" | "crash-failover" | "start-too-slow" | "release-start" => {
+            Rule::ShutdownStop | Rule::ShutdownRelease => Some(Self::Stopped),
+            Rule::CrashAsk | Rule::CrashFailover | Rule::StartTooSlow | Rule::ReleasedForStart => {
                 Some(Self::Crashed)
             }
-            "step-aside" => Some(Self::Stalled),
-            "release-no-data" => Some(Self::NoData),
-            "lease-spent" => Some(Self::LeaseExpired),
+            Rule::StepAside => Some(Self::Stalled),
+            Rule::ReleasedForData => Some(Self::NoData),
+            Rule::LeaseSpent => Some(Self::LeaseExpired),
             _ => None,
         });
-        own.or(rules(false).any(|r| r == "suspect").then_some(Self::Silent))
+        own.or(rules(false)
+            .any(|r| r == Rule::Suspect)
+            .then_some(Self::Silent))
     }
 }
 
@@ -254,5 +257,5 @@ fn complete(event: &mut Event, receipt: &Receipt, change: Option<&Change>) {
 }
 
 fn is_requested(entry: &Entry) -> bool {
-    matches!(entry.rule.as_str(), "race-candidate" | "handover-stop")
+    entry.is(Class::Requested)
 }

@@ -7,6 +7,7 @@
 use super::silence::Silence;
 use proto::config::{Settings, SyncMode};
 use proto::core::judge::election;
+use proto::core::reason::Class;
 use proto::core::seen::{ControlState, DataDir, Job, JobEnd, Process, Sql, SqlSample};
 use proto::core::{Action, Decision, Memory, Observation, Reason};
 use proto::ids::MemberName;
@@ -14,9 +15,6 @@ use proto::time::{MonoTime, WallTime};
 use proto::wal::{Lsn, Timeline};
 use serde::{Deserialize, Serialize};
 use std::ops::Not;
-
-/// The names of the decisions in which a member tries to take the leader lock.
-pub(super) const CLAIMS: &[&str] = &["race-claim", "race-candidate", "fenced-claim"];
 
 /// What a member knew when it made a decision. Times are by its own clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -105,7 +103,7 @@ impl Evidence {
             discards: seen.postgres.data_dir == DataDir::Empty || jobs.clone().any(discards),
             leader_seen: other.and_then(|_| last_sign(seen, silence)),
             leader,
-            synchronous: CLAIMS.contains(&made.reason.rule()) && is_covered(seen, memory, settings),
+            synchronous: made.reason.kind().is(Class::Claims) && is_covered(seen, memory, settings),
             promotes_to: jobs.find_map(|job| match job {
                 Job::Promote { above, .. } => Some(above.next()),
                 _ => None,
@@ -120,7 +118,7 @@ fn request(seen: &Observation, reason: &Reason) -> Option<Request> {
     let request = seen.dcs.view.as_ref()?.failover.as_ref()?;
     let serves = match reason {
         Reason::Claim { verdict } => *verdict == election::Verdict::Requested,
-        other => matches!(other.rule(), "race-candidate" | "handover-stop"),
+        other => other.kind().is(Class::Requested),
     };
     serves.then(|| Request {
         switchover: request.is_switchover(),

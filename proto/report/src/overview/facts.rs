@@ -6,7 +6,7 @@ use crate::rest::MemberReport;
 use crate::rest::live::{Heard, SILENT};
 use crate::rest::profile::Profile;
 use proto::config::ClusterConfig;
-use proto::core::reason::Cause;
+use proto::core::reason::{Cause, Rule};
 use proto::dcs::{ClusterView, Initialize, MemberRecord, PgRole, Trouble};
 use proto::ids::MemberName;
 use proto::time::WallTime;
@@ -230,13 +230,13 @@ impl Facts {
     /// Whether a standby reports that the last leader's PostgreSQL runs on without its agent, as it may after a pause.
     pub fn has_unattended_primary(&self) -> bool {
         let mut reports = self.reports.values().flatten();
-        self.leader().is_none() && reports.any(|report| report.has_rule("race-unattended"))
+        self.leader().is_none() && reports.any(|report| report.has_rule(Rule::Unattended))
     }
 
     /// Whether the cluster is paused for a migration, and its leader lock is still in etcd's v2 store.
     pub fn is_moving_from_v2(&self) -> bool {
         let mut reports = self.reports.values().flatten();
-        self.config.pause && reports.any(|report| report.has_rule("lives-in-v2"))
+        self.config.pause && reports.any(|report| report.has_rule(Rule::LivesInOldStore))
     }
 
     /// Whether etcd may be unreachable only from the member that collected these facts. That is the

@@ -28,6 +28,7 @@ pub use tree::{Node, Role};
 pub use work::{Work, WorkKind};
 
 use crate::diagnosis::{self, Check, Diagnosis, Finding, Level, Origin, Sight};
+use proto::core::reason::Class;
 
 /// How urgently an operator is needed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -173,11 +174,7 @@ impl Overview {
 /// Whether planned work is stopping members, or a change of leader has just ended.
 pub fn is_changing(facts: &Facts) -> bool {
     let stops = |report: &crate::rest::MemberReport| {
-        report.job.as_deref() == Some("restart")
-            || report
-                .rule
-                .as_ref()
-                .is_some_and(|rule| rule.starts_with("shutdown-"))
+        report.job.as_deref() == Some("restart") || report.has_class(Class::Shutdown)
     };
     !facts.parked.is_empty()
         || planned::change(facts, true).is_some()

@@ -3,6 +3,7 @@
 use super::{EtcdState, Facts};
 use crate::rest::cluster::is_promoting;
 use crate::rest::live::SILENT;
+use proto::core::reason::Class;
 use proto::dcs::{RecordState, Trouble};
 use proto::time::WallTime;
 
@@ -56,7 +57,7 @@ pub(super) fn change(facts: &Facts, has_successor: bool) -> Option<String> {
     if report.job.as_deref() == Some("restart") {
         return Some(format!("{leader} is restarting, as requested."));
     }
-    (report.rule.as_ref()?.starts_with("shutdown-") && has_successor)
+    (report.has_class(Class::Shutdown) && has_successor)
         .then(|| format!("{leader} is shutting down, as requested."))
 }
 

@@ -10,13 +10,13 @@ use crate::rest::MemberReport;
 use crate::rest::live::SILENT;
 use proto::config::Tags;
 use proto::core::judge::election::Obstacle;
-use proto::core::reason::{Cause, advice};
+use proto::core::reason::{Cause, Rule, advice};
 use proto::dcs::{Initialize, MemberRecord, Trouble};
 use proto::ids::MemberName;
 
 /// The decisions that members report in a paused cluster. The pause is shown once for the cluster,
 /// and not for each member.
-const PAUSED: [&str; 2] = ["paused-leading", "paused-following"];
+const PAUSED: [Rule; 2] = [Rule::PausedLeading, Rule::PausedFollowing];
 
 /// A warning. Its command is taken only from `action`, because `fact` may quote untrusted messages.
 fn warning(check: Check, fact: &str, action: Option<&str>) -> Finding {
@@ -323,7 +323,12 @@ pub fn from_outside(facts: &Facts, name: &MemberName, record: &MemberRecord) -> 
     }
     let obstacles = facts.heard.obstacles(name, record);
     obstacles.contains(&Obstacle::CannotFence).then(|| {
-        let action = advice("release-watchdog", None, &facts.scope, name.as_str());
+        let action = advice(
+            Rule::ReleasedForWatchdog.id(),
+            None,
+            &facts.scope,
+            name.as_str(),
+        );
         let fact = "it requires a watchdog and has none, so it cannot lead";
         warning(Check::Agents, fact, action.as_deref())
     })
@@ -382,7 +387,7 @@ pub fn no_report(scope: &str, name: &MemberName, why: &NoReport) -> Finding {
 
 /// The last decision of a member, if it needs an operator.
 fn last_decision(facts: &Facts, name: &MemberName, report: &MemberReport) -> Option<Finding> {
-    let rule = report.rule.as_deref()?;
+    let rule = Rule::of(report.rule.as_deref()?);
     // An outage of etcd is one problem, not one for each member.
     if facts.etcd == EtcdState::Unavailable && report.lacks_etcd() && report.cause.is_none() {
         return None;

@@ -3,6 +3,7 @@
 use proto::config::{Settings, Tags};
 use proto::core::decision::LogLevel;
 use proto::core::judge::election::Verdict;
+use proto::core::reason::{Class, Rule};
 use proto::core::{Memory, Observation, Reason};
 use proto::dcs::{ClusterView, RecordState, Trouble};
 use proto::ids::MemberName;
@@ -64,10 +65,8 @@ impl Silence {
                 // Other signs of life prove too little: the kernel of a frozen node still accepts connections.
                 self.worked = self.agent;
             }
-            let is_over = next.is_some()
-                || ["race-", "suspect"]
-                    .iter()
-                    .any(|start| reason.rule().starts_with(start));
+            let is_over =
+                next.is_some() || reason.kind().is(Class::Race) || reason.kind() == Rule::Suspect;
             let is_requested = view
                 .failover
                 .as_ref()
@@ -79,7 +78,7 @@ impl Silence {
             if is_over && !self.logged {
                 lines.push(self.why(seen, view, &leader));
             }
-            self.logged = is_over || (self.logged && reason.rule() != "following");
+            self.logged = is_over || (self.logged && reason.kind() != Rule::Following);
             lines.extend(
                 next.filter(|_| !self.requested)
                     .and_then(|next| outranked(view, next, settings)),

@@ -4,7 +4,7 @@ use crate::lost::Tail;
 use crate::rest::progress::Progress;
 use crate::rest::wraparound::Shortage;
 use proto::core::judge::slots::Owner;
-use proto::core::reason::Cause;
+use proto::core::reason::{Cause, Class, Rule};
 use proto::core::seen::Refusal;
 use proto::dcs::{HoldRecord, Trouble};
 use proto::ids::{MemberName, Revision};
@@ -199,14 +199,18 @@ impl MemberReport {
     }
 
     /// Whether this rule has made the last decision.
-    pub fn has_rule(&self, rule: &str) -> bool {
-        self.rule.as_deref() == Some(rule)
+    pub fn has_rule(&self, rule: Rule) -> bool {
+        self.rule.as_deref().map(Rule::of) == Some(rule)
+    }
+
+    /// Whether a rule of this class has made the last decision.
+    pub fn has_class(&self, class: Class) -> bool {
+        self.rule.as_deref().is_some_and(|id| class.includes(id))
     }
 
     /// Whether the member says that it cannot use etcd.
     pub fn lacks_etcd(&self) -> bool {
-        let rule = self.rule.as_deref();
-        rule.is_some_and(|rule| ["failsafe", "leading-blind", "following-blind"].contains(&rule))
+        self.has_class(Class::LacksEtcd)
     }
 
     /// Whether the last decision reports this cause.

@@ -5,9 +5,11 @@
 
 mod advice;
 mod cause;
+mod class;
 
 pub use advice::{ABOUT_RULES, advice, with_advice};
 pub use cause::{Cause, Diagnosis};
+pub use class::Class;
 
 use super::judge::election::Verdict;
 use crate::ids::{Epoch, MemberName};
@@ -35,10 +37,39 @@ macro_rules! reasons {
             )+
         }
 
+        /// A rule, without the facts of a [`Reason`]. Journals and responses keep its id as text, so that the id of
+        /// another version's rule can still be shown.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Rule {
+            $(
+                #[doc = $id]
+                $variant,
+            )+
+            /// A rule of another version.
+            Unknown,
+        }
+
+        impl Rule {
+            /// The rule with this id.
+            pub fn of(id: &str) -> Self {
+                match id { $($id => Self::$variant,)+ _ => Self::Unknown }
+            }
+
+            /// The stable id; empty for an unknown rule.
+            pub fn id(self) -> &'static str {
+                match self { $(Self::$variant => $id,)+ Self::Unknown => "" }
+            }
+        }
+
         impl Reason {
+            /// The rule.
+            pub fn kind(&self) -> Rule {
+                match self { $(Self::$variant $({ $($field: _,)* $($cause: _)? })? => Rule::$variant,)+ }
+            }
+
             /// The rule's stable id.
             pub fn rule(&self) -> &'static str {
-                match self { $(Self::$variant $({ $($field: _,)* $($cause: _)? })? => $id,)+ }
+                self.kind().id()
             }
 
             /// Every rule's id, for coverage reports and the reference page.

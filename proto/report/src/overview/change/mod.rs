@@ -3,7 +3,8 @@
 //! Journal entries from other agent versions may have missing or extra fields, and unknown rule
 //! names.
 
-use super::evidence::{CLAIMS, Evidence};
+use super::evidence::Evidence;
+use proto::core::reason::{Class, Rule};
 use proto::dcs::ClusterView;
 use proto::time::WallTime;
 use proto::wal::Timeline;
@@ -24,6 +25,18 @@ pub struct Entry {
     pub reason: String,
     /// What the member knew at the time of the decision; `None` in entries from older versions.
     pub evidence: Option<Evidence>,
+}
+
+impl Entry {
+    /// The rule that made the decision.
+    pub fn kind(&self) -> Rule {
+        Rule::of(&self.rule)
+    }
+
+    /// Whether that rule is of this class.
+    pub fn is(&self, class: Class) -> bool {
+        class.includes(&self.rule)
+    }
 }
 
 /// A step of a change of leader.
@@ -128,7 +141,7 @@ impl Change {
     /// How many milliseconds the new leader had to wait before it could take the free leader lock,
     /// and its first decision to wait. `None` if it did not have to wait.
     pub fn held_back(&self) -> Option<(i64, &Entry)> {
-        let held = |entry: &Entry| HELD_BACK.contains(&entry.rule.as_str());
+        let held = |entry: &Entry| entry.is(Class::HeldBack);
         let mut own = self.entries.iter().filter(|entry| entry.member == self.to);
         let first = own.find(|entry| held(entry))?;
         let next = own.find(|entry| !held(entry))?;
@@ -144,111 +157,6 @@ pub fn seconds(ms: i64) -> String {
         _ => format!("{} s", (tenths + 5) / 10),
     }
 }
-
-/// The names of the decisions in which a member keeps its role.
-const STEADY: &[&str] = &[
-    "leading",
-    "standby-leading",
-    "paused-leading",
-    "following",
-    "paused-following",
-    "withdraw",
-    "handover-back",
-    "handover-refused",
-];
-
-/// The names of the decisions in which a member follows another member.
-const FOLLOWING: &[&str] = &["following", "paused-following"];
-
-/// The names of the decisions in which a member remains the leader.
-const LEADING: &[&str] = &["leading", "standby-leading", "paused-leading"];
-
-/// The names of the decisions that only a leader or a former leader makes.
-const LED: &[&str] = &[
-    "leading",
-    "standby-leading",
-    "paused-leading",
-    "leading-blind",
-    "failsafe",
-    "recover-primary",
-    "crash-ask",
-    "crash-failover",
-    "shutdown-prepare",
-    "step-aside",
-    "handover-prepare",
-    "handover-stop",
-    "handover-kill",
-    "handover-wait",
-    "releasing",
-    "release-no-data",
-    "release-start",
-    "release-pre-promote",
-    "release-watchdog",
-    "older-data",
-    "release-pause",
-    "lease-spent",
-    "lost-lock",
-    "no-lock",
-];
-
-const DETECTED: &[&str] = &[
-    "suspect",
-    "recover-primary",
-    "crash-ask",
-    "crash-failover",
-    "start-too-slow",
-    "step-aside",
-    "handover-stop",
-    "releasing",
-    "release-no-data",
-    "release-start",
-    "release-pre-promote",
-    "release-watchdog",
-    "older-data",
-    "release-pause",
-    "lease-spent",
-    "lost-lock",
-    "no-lock",
-    "leading-blind",
-    "shutdown-stop",
-    "shutdown-release",
-    "race-not-allowed",
-    "race-backoff",
-    "race-ask",
-    "race-claim",
-    "race-candidate",
-    "fenced-claim",
-];
-
-const FENCED: &[&str] = &[
-    "handover-kill",
-    "handover-wait",
-    "crash-failover",
-    "releasing",
-    "release-no-data",
-    "release-start",
-    "release-pre-promote",
-    "release-watchdog",
-    "older-data",
-    "release-pause",
-    "lease-spent",
-    "lost-lock",
-    "no-lock",
-    "shutdown-release",
-    "wait-promises",
-    "race-ask",
-];
-
-/// The names of the decisions in which a member must not take a free leader lock, whatever the
-/// other members do.
-const HELD_BACK: &[&str] = &["race-not-allowed", "race-backoff"];
-
-/// The names of the decisions of a primary that may be partitioned from the other members and from
-/// its clients.
-const ISOLATED: &[&str] = &["leading-blind", "lease-spent", "lost-lock", "no-lock"];
-const ELECTED: &[&str] = CLAIMS;
-
-const PROMOTED: &[&str] = &["promote"];
 
 /// Reads JSON lines. Lines without the necessary fields are left out.
 pub fn parse(text: &str, asked: &str) -> Vec<Entry> {
@@ -292,10 +200,7 @@ fn worked_ms(story: &[&Entry], old: Option<&str>, new: &str) -> Option<i64> {
         return Some(since.0);
     }
     if let Some((entry, _)) = own.clone().rfind(|(_, evidence)| evidence.primary) {
-        let Some((isolated, _)) = own
-            .clone()
-            .find(|(e, _)| ISOLATED.contains(&e.rule.as_str()))
-        else {
+        let Some((isolated, _)) = own.clone().find(|(e, _)| e.is(Class::Isolated)) else {
             return Some(entry.wall_ms);
         };
         // A partitioned primary runs until its lease expires, but counts as working only until its
@@ -309,9 +214,7 @@ fn worked_ms(story: &[&Entry], old: Option<&str>, new: &str) -> Option<i64> {
     // Contact with the old leader's agent counts only until a member detected the failure, because
     // the agent may outlive its PostgreSQL.
     let signs = known.filter_map(|(_, evidence)| evidence.leader_seen.map(|at| at.0));
-    let noticed = story
-        .iter()
-        .find(|entry| DETECTED.contains(&entry.rule.as_str()));
+    let noticed = story.iter().find(|entry| entry.is(Class::Detected));
     let sign = signs.max().or(own.map(|(entry, _)| entry.wall_ms).next())?;
     Some(noticed.map_or(sign, |entry| sign.min(entry.wall_ms)))
 }
@@ -319,21 +222,29 @@ fn worked_ms(story: &[&Entry], old: Option<&str>, new: &str) -> Option<i64> {
 /// The steps of a change of leader. `story` contains the decisions before the promotion, and
 /// `after` begins with the promotion.
 fn steps_of(story: &[&Entry], after: &[Entry], from: Option<&str>, to: &str) -> Vec<(Step, Entry)> {
-    let is = |entry: &Entry, rules: &[&str]| rules.contains(&entry.rule.as_str());
-    let own = |entry: &Entry, rules: &[&str]| entry.member == to && is(entry, rules);
+    let own = |entry: &Entry, class: Class| entry.member == to && entry.is(class);
     // Only the old and the new leader count for the step `Fenced`, because another standby may
     // notice the free leader lock only after the election.
     let involved = |entry: &Entry| entry.member == to || Some(entry.member.as_str()) == from;
     let before = || story.iter().copied();
     let found = [
-        (Step::Detected, before().find(|entry| is(entry, DETECTED))),
+        (
+            Step::Detected,
+            before().find(|entry| entry.is(Class::Detected)),
+        ),
         (
             Step::Fenced,
-            before().rfind(|entry| involved(entry) && is(entry, FENCED)),
+            before().rfind(|entry| involved(entry) && entry.is(Class::Fenced)),
         ),
-        (Step::Elected, before().find(|entry| own(entry, ELECTED))),
+        (
+            Step::Elected,
+            before().find(|entry| own(entry, Class::Claims)),
+        ),
         (Step::Promoted, after.first()),
-        (Step::Routed, after.iter().find(|entry| own(entry, LEADING))),
+        (
+            Step::Routed,
+            after.iter().find(|entry| own(entry, Class::Leads)),
+        ),
     ];
     let found = found
         .into_iter()
@@ -348,8 +259,9 @@ fn steps_of(story: &[&Entry], after: &[Entry], from: Option<&str>, to: &str) -> 
 pub fn last_change(mut entries: Vec<Entry>) -> Option<Change> {
     // A stable sort keeps the order of decisions within a millisecond.
     entries.sort_by_key(|entry| entry.wall_ms);
-    let is = |entry: &Entry, rules: &[&str]| rules.contains(&entry.rule.as_str());
-    let decided = entries.iter().rposition(|entry| is(entry, PROMOTED))?;
+    let decided = entries
+        .iter()
+        .rposition(|entry| entry.kind() == Rule::Promote)?;
     let to = entries.get(decided)?.member.clone();
     let before = entries.get(..decided).unwrap_or_default();
     let after = entries.get(decided..).unwrap_or_default();
@@ -358,15 +270,15 @@ pub fn last_change(mut entries: Vec<Entry>) -> Option<Change> {
     let mut begins: BTreeMap<&str, usize> = BTreeMap::new();
     let mut led: Option<&str> = None;
     for (at, entry) in before.iter().enumerate() {
-        if is(entry, STEADY) {
+        if entry.is(Class::Steady) {
             begins.insert(&entry.member, at + 1);
         }
-        if is(entry, LED) && entry.member != to {
+        if entry.is(Class::Led) && entry.member != to {
             led = Some(&entry.member);
         }
         // This former leader has since become a standby, so it was not the last leader, whose
         // decision log is missing.
-        if is(entry, FOLLOWING) && led == Some(&*entry.member) {
+        if entry.is(Class::Follows) && led == Some(&*entry.member) {
             led = None;
         }
     }

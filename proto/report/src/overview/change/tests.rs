@@ -25,18 +25,6 @@ fn told(lines: &[(i64, &str, &str)]) -> (Option<String>, String, Vec<(&'static s
 }
 
 #[test]
-fn every_rule_that_is_named_exists() {
-    let known: Vec<&str> = Reason::RULES.iter().map(|(id, _)| *id).collect();
-    for rule in [
-        STEADY, FOLLOWING, LEADING, LED, DETECTED, FENCED, HELD_BACK, ISOLATED, ELECTED, PROMOTED,
-    ]
-    .concat()
-    {
-        assert!(known.contains(&rule), "{rule}");
-    }
-}
-
-#[test]
 fn a_failover_by_cut_off_is_reconstructed_from_the_standbys_journals() {
     let (from, to, steps) = told(&[
         (0, "b", "following"),

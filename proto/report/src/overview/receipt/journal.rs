@@ -1,7 +1,8 @@
 //! What the members' decision logs (journals) prove about one timeline switch in `/history`.
 
 use crate::overview::change::Entry;
-use crate::overview::evidence::{CLAIMS, Evidence};
+use crate::overview::evidence::Evidence;
+use proto::core::reason::{Class, Rule};
 use proto::dcs::HistoryLine;
 use proto::wal::Timeline;
 
@@ -9,17 +10,6 @@ use proto::wal::Timeline;
 /// timeline, allowing for alignment and a page header. A larger gap means that the checkpoint
 /// belongs to an earlier shutdown.
 const PADDING_MAX: u64 = 64;
-
-/// The names of the decisions that show that the member has WAL which the leader lacks.
-const DIVERGED: &[&str] = &["diverged", "wait-checkpoint"];
-/// The names of the decisions after which an operator may replace the data directory without a
-/// trace in the decision log.
-const UNMANAGED: &[&str] = &[
-    "paused-down",
-    "paused-following",
-    "paused-free",
-    "left-alone",
-];
 
 /// What became of the old leader's WAL, according to its own decision log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,8 +41,8 @@ pub(super) fn claim<'e>(entries: &'e [Entry], line: &HistoryLine) -> Option<&'e 
     let promoted = promoted(entries, line)?;
     let own = entries.iter().rev().filter(|e| e.member == promoted);
     own.skip_while(|entry| !promotes(entry))
-        .take_while(|entry| !matches!(entry.rule.as_str(), "leading" | "following"))
-        .find(|entry| CLAIMS.contains(&entry.rule.as_str()))?
+        .take_while(|entry| !matches!(entry.kind(), Rule::Leading | Rule::Following))
+        .find(|entry| entry.is(Class::Claims))?
         .evidence
         .as_ref()
 }
@@ -92,7 +82,7 @@ pub(super) fn fate(entries: &[Entry], old: &str, line: &HistoryLine) -> Fate {
             return Fate::NotCovered;
         };
         unwatched |= evidence.agent_started;
-        diverged |= DIVERGED.contains(&entry.rule.as_str());
+        diverged |= entry.is(Class::Diverged);
         if let Some((timeline, end)) = evidence.shutdown
             && !diverged
             && timeline == line.timeline
@@ -112,7 +102,7 @@ pub(super) fn fate(entries: &[Entry], old: &str, line: &HistoryLine) -> Fate {
             Some(_) if evidence.streaming || evidence.primary => return Fate::Rejoined,
             Some(_) | None => {}
         }
-        unmanaged |= UNMANAGED.contains(&entry.rule.as_str());
+        unmanaged |= entry.is(Class::Unmanaged);
     }
     match unwatched || unmanaged {
         _ if diverged => Fate::Diverged,
@@ -130,10 +120,5 @@ fn started_again(own: &[&Entry], stopped: &Entry, line: &HistoryLine) -> bool {
     let mut later = own
         .iter()
         .skip_while(|entry| !std::ptr::eq(**entry, stopped));
-    later.any(|e| {
-        matches!(
-            e.rule.as_str(),
-            "recover-primary" | "handover-back" | "restart"
-        ) && on_old(e)
-    })
+    later.any(|e| e.is(Class::MayStartPrimary) && on_old(e))
 }

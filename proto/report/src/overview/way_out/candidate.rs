@@ -5,7 +5,7 @@ use crate::overview::Facts;
 use crate::rest::MemberReport;
 use proto::core::judge::election::Obstacle;
 use proto::core::judge::{confirmed, election, failsafe};
-use proto::core::reason::{Cause, Reason};
+use proto::core::reason::{Cause, Rule};
 use proto::dcs::MemberRecord;
 use proto::ids::MemberName;
 
@@ -84,8 +84,7 @@ fn blocks_without_etcd<'a>(facts: &'a Facts, best: &MemberRecord) -> Option<&'a 
             .reports
             .get(*name)
             .and_then(|report| report.as_ref().ok());
-        let rule = report.and_then(|report| report.rule.as_deref());
-        rule == Some(Reason::FollowingBlind.rule())
+        report.is_some_and(|report| report.has_rule(Rule::FollowingBlind))
             && facts.view.sync.lists(name)
             && facts.heard.may_lead(name, record)
             && record.position() > best.position()

@@ -4,7 +4,7 @@ use super::{Action, Awaited, MayLose, Step, Verify, candidate, is_silent, last_l
 use crate::overview::{EtcdState, Facts, Forecast};
 use crate::rest::MemberReport;
 use proto::core::judge::tenure;
-use proto::core::reason::{Cause, Reason};
+use proto::core::reason::{Cause, Rule};
 use proto::dcs::{Initialize, PgRole, PgState, RecordState};
 use proto::ids::MemberName;
 use proto::wal::Timeline;
@@ -119,7 +119,7 @@ fn is_recovering(facts: &Facts, name: &MemberName) -> bool {
 
 fn awaits_end_of_pause(facts: &Facts, name: &MemberName) -> bool {
     let report = facts.report(name);
-    report.is_some_and(|report| report.has_rule(Reason::PausedDown.rule()))
+    report.is_some_and(|report| report.has_rule(Rule::PausedDown))
         && facts.view.member(name).is_some_and(works)
         && !facts.lacks_data(name.as_str())
 }
