@@ -47,3 +47,4 @@ pub mod typed;
 pub mod units;
 pub mod version;
 pub mod wal;
+mod words;
