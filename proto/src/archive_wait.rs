@@ -80,7 +80,7 @@ impl Need {
 /// Whether the standby receives WAL from its upstream.
 pub fn streams(seen: &Observation) -> bool {
     matches!(&seen.postgres.sql, Sql::Sample(sample)
-        if sample.receiver.as_ref().is_some_and(|receiver| receiver.status == "streaming"))
+        if sample.receiver.as_ref().is_some_and(|receiver| receiver.streams()))
 }
 
 /// What the archive has done recently.

@@ -167,7 +167,7 @@ fn streams(reason: &Reason, observation: &Observation) -> Option<bool> {
     let streams = sample
         .receiver
         .as_ref()
-        .is_some_and(|receiver| receiver.status == "streaming");
+        .is_some_and(|receiver| receiver.streams());
     (settled && follows).then_some(streams)
 }
 
@@ -221,7 +221,7 @@ mod tests {
         observation.postgres.sql = Sql::Sample(Box::new(SqlSample {
             in_recovery: true,
             receiver: Some(Receiver {
-                status: status.to_owned(),
+                status: status.into(),
                 ..Receiver::default()
             }),
             ..SqlSample::default()

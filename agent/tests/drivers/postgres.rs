@@ -284,9 +284,8 @@ impl Node {
         self.sample(move |pg| {
             sql_of(pg).is_some_and(|sql| {
                 let receiver = sql.receiver.as_ref();
-                receiver.is_some_and(|r| {
-                    r.status == "streaming" && r.sender.as_ref().is_some_and(|s| s.1 == port)
-                })
+                receiver
+                    .is_some_and(|r| r.streams() && r.sender.as_ref().is_some_and(|s| s.1 == port))
             })
         })
         .await;

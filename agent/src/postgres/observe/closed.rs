@@ -8,7 +8,7 @@ use crate::postgres::context::PgContext;
 use crate::postgres::pgdata::last_record::{self, LastRecord};
 use crate::postgres::pgdata::{self, children, wal_end};
 use garden_client::disk;
-use proto::core::seen::{Receiver, SqlSample};
+use proto::core::seen::{Receiver, ReceiverStatus, SqlSample};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -138,7 +138,7 @@ impl Closed {
             timeline: Some(last.timeline),
             replay_lsn: last.end,
             receiver: facts.streams.then(|| Receiver {
-                status: "streaming".into(),
+                status: ReceiverStatus::Streaming,
                 ..Receiver::default()
             }),
             ..SqlSample::default()

@@ -353,7 +353,7 @@ impl From<ReceiverRow> for Receiver {
         let timeline = row.timeline();
         let port = row.sender_port.and_then(|port| u16::try_from(port).ok());
         Self {
-            status: row.status.unwrap_or_default(),
+            status: row.status.unwrap_or_default().into(),
             sender: row.sender_host.zip(port),
             slot: row.slot_name.filter(|name| !name.is_empty()),
             timeline,

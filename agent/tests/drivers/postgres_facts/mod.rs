@@ -68,7 +68,7 @@ async fn the_state_of_a_primary_and_its_standby_is_found() {
         .until(&mut standby_state, |seen| {
             let sample = answer(seen)?;
             let receiver = sample.receiver.clone()?;
-            (receiver.status == "streaming" && seen.signal_file).then_some(sample)
+            (receiver.streams() && seen.signal_file).then_some(sample)
         })
         .await;
     assert!(streaming.in_recovery && streaming.has_restore_command && !streaming.replay_paused);

@@ -97,7 +97,7 @@ impl Evidence {
             agent_started: memory.began.is_none(),
             timeline: sample.map_or(on_disk, |sample| sample.timeline),
             primary: sample.is_some_and(|sample| !sample.in_recovery) && !stopping,
-            streaming: receiver.is_some_and(|receiver| receiver.status == "streaming"),
+            streaming: receiver.is_some_and(|receiver| receiver.streams()),
             stalled_since: stalls.into_iter().flatten().min().map(|at| wall(seen, at)),
             shutdown: shutdown(seen),
             discards: seen.postgres.data_dir == DataDir::Empty || jobs.clone().any(discards),

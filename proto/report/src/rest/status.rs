@@ -37,10 +37,7 @@ pub fn shown_role(published: &Published) -> PgRole {
 
 /// `streaming` or `in archive recovery`, of a server in recovery.
 pub fn replication_state(sample: &SqlSample) -> Option<&'static str> {
-    let streaming = sample
-        .receiver
-        .as_ref()
-        .is_some_and(|r| r.status == "streaming");
+    let streaming = sample.receiver.as_ref().is_some_and(|r| r.streams());
     match (sample.in_recovery, streaming) {
         (true, true) => Some("streaming"),
         (true, false) => sample.has_restore_command.then_some("in archive recovery"),

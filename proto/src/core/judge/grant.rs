@@ -55,7 +55,7 @@ pub fn answer(
         return Err("a request names this member as the next leader".into());
     }
     let receiver = sample.and_then(|sample| sample.receiver.as_ref());
-    let streams = receiver.is_some_and(|receiver| receiver.status == "streaming")
+    let streams = receiver.is_some_and(|receiver| receiver.streams())
         && m.stream.stalled_for(o.now) < 2 * s.cluster.native.patience.duration();
     let awaited = election::sync_active(view, &s.cluster) && view.sync.lists(&s.me);
     if awaited && !streams && !s.cluster.pause {

@@ -66,7 +66,7 @@ pub fn of_server(
         backlog: standby.map_or(0, lag::backlog),
         lower_bound: standby.is_some_and(|sample| sample.lower_bound),
         timeline: sample.and_then(|sample| sample.timeline),
-        streaming: receiver.is_some_and(|receiver| receiver.status == "streaming"),
+        streaming: receiver.is_some_and(|receiver| receiver.streams()),
         attached: standby.is_some() && is_attached(seen),
         agent_only: sample.is_none(),
         starting: sample.is_none() && state == PgState::Starting,

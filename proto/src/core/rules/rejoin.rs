@@ -10,8 +10,8 @@ use crate::core::judge::tenure::Lock;
 use crate::core::reason::{Cause, Reason};
 use crate::core::rules::steps::upstream::Source;
 use crate::core::seen::{
-    ControlState, Job, Lineage, PeerStatus, Receiver, RewindState, Sql, SqlSample, StopMode,
-    StopReason, Task, TaskResult, Upstream,
+    ControlState, Job, Lineage, PeerStatus, Receiver, ReceiverStatus, RewindState, Sql, SqlSample,
+    StopMode, StopReason, Task, TaskResult, Upstream,
 };
 
 use crate::ids::MemberName;
@@ -37,10 +37,7 @@ const LINEAGE_FRESH: Duration = Duration::from_secs(2);
 pub fn watch_the_stream(cx: &mut Context, leader: &MemberName, sample: &SqlSample) {
     let theirs = cx.member(leader).and_then(|m| m.timeline);
     let behind = matches!((sample.timeline, theirs), (Some(mine), Some(theirs)) if mine < theirs);
-    let streams = sample
-        .receiver
-        .as_ref()
-        .is_some_and(|r| r.status == "streaming");
+    let streams = sample.receiver.as_ref().is_some_and(|r| r.streams());
     if streams && !behind {
         cx.memory.rejoin.streams();
         return;
@@ -320,7 +317,7 @@ pub fn may_be_ahead(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -
     }
     if let Some(receiver) = &sample.receiver {
         // A receiver that has reached the end of a timeline keeps its connection, whatever the upstream is now.
-        if receiver.status == "waiting" {
+        if receiver.status == ReceiverStatus::Waiting {
             cx.push(Action::EndReceiver(Duration::ZERO));
         }
         return wait;
@@ -347,7 +344,7 @@ pub fn may_be_ahead(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -
 
 fn is_on_the_leaders_timeline(cx: &Context, leader: &MemberName, receiver: &Receiver) -> bool {
     let theirs = cx.member(leader).and_then(|m| m.timeline);
-    receiver.status == "streaming"
+    receiver.streams()
         && theirs.is_some()
         && receiver.timeline == theirs
         && runs_as_primary(cx, leader)

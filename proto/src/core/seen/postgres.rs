@@ -190,11 +190,21 @@ pub enum CommitWait {
     Unknown,
 }
 
+crate::words::open_words! {
+    /// `status` in `pg_stat_wal_receiver`, as far as rules read it. Any other status counts as unknown.
+    ReceiverStatus {
+        /// It receives WAL.
+        Streaming = "streaming",
+        /// It has reached the end of a timeline, and waits for orders.
+        Waiting = "waiting",
+    }
+}
+
 /// `pg_stat_wal_receiver`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Receiver {
-    /// `streaming` and others.
-    pub status: String,
+    /// What the receiver does.
+    pub status: ReceiverStatus,
     /// The host and port of the upstream server.
     pub sender: Option<(String, u16)>,
     /// The slot that it uses.
@@ -203,6 +213,13 @@ pub struct Receiver {
     pub timeline: Option<Timeline>,
     /// The leader's end of WAL as last reported to it.
     pub latest_end_lsn: Lsn,
+}
+
+impl Receiver {
+    /// Whether it receives WAL.
+    pub fn streams(&self) -> bool {
+        self.status == ReceiverStatus::Streaming
+    }
 }
 
 /// A row of `pg_stat_replication`.

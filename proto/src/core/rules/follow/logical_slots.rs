@@ -43,7 +43,7 @@ pub fn decide(cx: &mut Context, leader: &MemberName, sample: &SqlSample) -> Opti
     {
         return None;
     }
-    let streams = |receiver: &Receiver| receiver.status == "streaming";
+    let streams = |receiver: &Receiver| receiver.streams();
     let settled = sample.receiver.as_ref().is_some_and(streams)
         && !sample.closed
         && cx.seen.postgres.cut_off_epoch.is_none()

@@ -82,9 +82,10 @@ fn note_epoch(cx: &mut Context, entry: &RecordEntry, leader: &MemberName, sample
             && m.timeline.is_some()
             && m.timeline == sample.timeline
     });
-    let streams = sample.receiver.as_ref().is_some_and(|r| {
-        r.status == "streaming" && r.timeline.is_some() && r.timeline == sample.timeline
-    });
+    let streams = sample
+        .receiver
+        .as_ref()
+        .is_some_and(|r| r.streams() && r.timeline.is_some() && r.timeline == sample.timeline);
     if on_its_branch && streams && cx.memory.rejoin.state() != crate::core::seen::RewindState::Need
     {
         cx.push(Action::NoteWalEpoch(epoch));

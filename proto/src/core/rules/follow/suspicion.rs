@@ -47,7 +47,7 @@ pub fn suspect(
     let since = cx.memory.suspicion.begin(now);
     cx.probe(Duration::from_millis(100));
     let is_overdue = has_missed_a_renewal(cx, entry, since);
-    let streams = (sample.receiver.as_ref()).is_some_and(|r| r.status == "streaming");
+    let streams = (sample.receiver.as_ref()).is_some_and(|r| r.streams());
     let due = alive.max(seen - cut_offs::CHALLENGE_DELAY) + silence;
     let Some(answer) = peers::received_from(cx, leader, since) else {
         return ask_at(cx, leader, now);

@@ -75,7 +75,7 @@ pub fn unattended_primary(
 
 fn is_streaming(sample: &SqlSample) -> bool {
     let receiver = sample.receiver.as_ref();
-    receiver.is_some_and(|receiver| receiver.status == "streaming")
+    receiver.is_some_and(|receiver| receiver.streams())
 }
 
 fn others_stream(cx: &Context, since: MonoTime) -> bool {

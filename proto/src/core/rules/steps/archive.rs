@@ -90,7 +90,7 @@ pub fn may_have_diverged(cx: &Context) -> bool {
     let postgres = &cx.seen.postgres;
     let is_standby = cx.alive() && postgres.signal_file;
     let receiver = cx.sample().and_then(|sample| sample.receiver.as_ref());
-    let streams = receiver.is_some_and(|receiver| receiver.status == "streaming");
+    let streams = receiver.is_some_and(|receiver| receiver.streams());
     if !is_standby || streams || cx.settings.cluster.standby_cluster.is_some() {
         return false;
     }

@@ -28,7 +28,7 @@ fn timeline(cx: &Context) -> Option<Timeline> {
     let led = cx.memory.leading.led().or(postgres.led);
     let wrote_its_wal = led.map(|led| led.epoch).unwrap_or_default() >= postgres.wal_epoch;
     let receiver = cx.sample().and_then(|sample| sample.receiver.as_ref());
-    if wrote_its_wal || receiver.is_some_and(|receiver| receiver.status == "streaming") {
+    if wrote_its_wal || receiver.is_some_and(|receiver| receiver.streams()) {
         return None;
     }
     // Patroni promotes without a reservation, but only while `/leader` is the lock.

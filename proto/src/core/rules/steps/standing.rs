@@ -156,11 +156,7 @@ pub fn failsafe_active(cx: &Context) -> bool {
 
 /// `replication_state`: `streaming`, `in archive recovery`, or nothing.
 pub fn replication_state(sample: &SqlSample) -> Option<&'static str> {
-    if sample
-        .receiver
-        .as_ref()
-        .is_some_and(|r| r.status == "streaming")
-    {
+    if sample.receiver.as_ref().is_some_and(|r| r.streams()) {
         return Some("streaming");
     }
     (sample.in_recovery && sample.has_restore_command).then_some("in archive recovery")
