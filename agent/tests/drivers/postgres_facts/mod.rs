@@ -149,7 +149,7 @@ async fn check_senders(primary: &Node, state: &mut ProbeState) {
             sample
                 .wal_senders
                 .iter()
-                .any(|s| s.state == "streaming")
+                .any(|s| s.streams())
                 .then_some(sample)
         })
         .await;

@@ -233,8 +233,8 @@ pub struct WalSender {
     pub application_name: String,
     /// `client_addr`.
     pub client_addr: Option<String>,
-    /// `streaming`, `catchup`, …
-    pub state: String,
+    /// What the sender does.
+    pub state: SenderState,
     /// `sync`, `quorum`, `potential`, `async`.
     pub sync_state: String,
     /// `sync_priority`.
@@ -261,6 +261,11 @@ pub struct WalSender {
 }
 
 impl WalSender {
+    /// Whether its standby has caught up, and streams.
+    pub fn streams(&self) -> bool {
+        self.state == SenderState::Streaming
+    }
+
     /// The name that the client has given itself.
     pub fn own_name(&self) -> &str {
         self.claims.as_deref().unwrap_or(&self.application_name)
@@ -269,6 +274,22 @@ impl WalSender {
     /// Where the client connects from.
     pub fn address(&self) -> &str {
         self.client_addr.as_deref().unwrap_or("this machine")
+    }
+}
+
+crate::words::open_words! {
+    /// `state` in `pg_stat_replication`.
+    SenderState {
+        /// It has not begun to send.
+        Startup = "startup",
+        /// Its standby is catching up.
+        Catchup = "catchup",
+        /// Its standby has caught up.
+        Streaming = "streaming",
+        /// It sends a base backup.
+        Backup = "backup",
+        /// It is stopping.
+        Stopping = "stopping",
     }
 }
 

@@ -13,8 +13,8 @@ use self::evidence::{Finding, is_unfamiliar, without_the_slot};
 use super::cascade;
 use crate::config::{ClusterConfig, Tags};
 use crate::core::seen::{
-    ForeignSender, LocalPostgres, NameUse, PeerAnswer, SenderCheck, Senders, Sql, SqlSample,
-    WalSender,
+    ForeignSender, LocalPostgres, NameUse, PeerAnswer, SenderCheck, SenderState, Senders, Sql,
+    SqlSample, WalSender,
 };
 use crate::dcs::{ClusterView, MemberRecord};
 use crate::ids::MemberName;
@@ -83,7 +83,7 @@ impl Question<'_> {
 fn under_name<'s>(sample: &'s SqlSample, name: &MemberName) -> Vec<&'s WalSender> {
     let confirms = |sender: &&WalSender| {
         name.same_standby(sender.own_name())
-            && matches!(sender.state.as_str(), "streaming" | "catchup")
+            && matches!(sender.state, SenderState::Streaming | SenderState::Catchup)
             && sender.flush_lsn.some().is_some()
             && !sender.ahead
     };

@@ -112,7 +112,7 @@ pub(crate) fn sender_of<'s>(sample: &'s SqlSample, name: &str) -> Option<&'s Wal
     sample
         .wal_senders
         .iter()
-        .filter(|s| s.state == "streaming" && s.application_name.eq_ignore_ascii_case(name))
+        .filter(|s| s.streams() && s.application_name.eq_ignore_ascii_case(name))
         .filter(|s| !s.ahead)
         .max_by(|a, b| (&a.sync_state, a.flush_lsn).cmp(&(&b.sync_state, b.flush_lsn)))
 }

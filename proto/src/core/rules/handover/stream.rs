@@ -9,6 +9,7 @@ use crate::core::judge::{cascade, senders};
 use crate::core::rules::context::Context;
 use crate::core::rules::steps::peers::{self, Round};
 use crate::core::rules::steps::successor::{self, Request};
+use crate::core::seen::SenderState;
 use crate::dcs::FailoverRecord;
 use crate::ids::MemberName;
 use std::time::Duration;
@@ -84,7 +85,7 @@ fn streams(cx: &Context, round: &Round, name: &MemberName) -> bool {
     let barred = senders::barred(&cx.memory.senders);
     let is_connected = |name: MemberName| {
         let mut sending = (sample.wal_senders.iter())
-            .filter(|sender| !matches!(sender.state.as_str(), "startup" | "backup"));
+            .filter(|sender| !matches!(sender.state, SenderState::Startup | SenderState::Backup));
         sending.any(|sender| name.same_standby(&sender.application_name))
             || (barred.contains_key(&name) && reports(&name))
     };
