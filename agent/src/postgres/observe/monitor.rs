@@ -387,7 +387,7 @@ impl From<SenderRow> for WalSender {
             application_name: row.application_name,
             client_addr: row.client_addr,
             state: row.state.unwrap_or_default().into(),
-            sync_state: row.sync_state.unwrap_or_default(),
+            sync_state: row.sync_state.unwrap_or_default().into(),
             sync_priority: row.sync_priority.unwrap_or(0),
             write_lsn: row.write_lsn.lsn(),
             flush_lsn: row.flush_lsn.lsn(),

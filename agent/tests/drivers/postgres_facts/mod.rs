@@ -157,7 +157,7 @@ async fn check_senders(primary: &Node, state: &mut ProbeState) {
     assert_eq!(sender.application_name, "standby");
     assert_eq!(sender.usename.as_deref(), Some("repl"));
     assert_eq!(sender.client_addr.as_deref(), Some("127.0.0.1"));
-    assert_eq!(sender.sync_state, "async");
+    assert_eq!(sender.sync_state.as_str(), "async");
     let slot = sample
         .slots
         .iter()

@@ -28,7 +28,7 @@ impl Unconfirmed {
             sample
                 .wal_senders
                 .iter()
-                .filter(|sender| sender.sync_state != "async" && sender.flush_lsn >= *position)
+                .filter(|sender| !sender.sync_state.is_async() && sender.flush_lsn >= *position)
                 .count()
                 < needed
         };

@@ -271,7 +271,7 @@ impl World {
                     (Form::First, true) => "sync",
                     (Form::First, false) => "potential",
                 }
-                .to_owned();
+                .into();
             }
         }
         let rows = rows.into_iter().map(|(_, row)| row);

@@ -67,7 +67,7 @@ pub fn of_primary(view: &ClusterView, sample: &SqlSample) -> Option<Lsn> {
 }
 
 fn confirms(sender: &WalSender) -> bool {
-    matches!(sender.sync_state.as_str(), "sync" | "quorum") && !sender.ahead
+    sender.sync_state.confirms() && !sender.ahead
 }
 
 /// PostgreSQL flushes and sends WAL up to the end of a record or of a page (PostgreSQL source, `XLogSendPhysical`). A

@@ -74,7 +74,7 @@ pub fn replicated(view: &ClusterView, config: &ClusterConfig, sample: &SqlSample
     let senders = sample
         .wal_senders
         .iter()
-        .filter(|sender| sender.sync_state != "async" && sender.flush_lsn != Lsn::NONE);
+        .filter(|sender| !sender.sync_state.is_async() && sender.flush_lsn != Lsn::NONE);
     let is_absent = |name: &String| {
         !senders
             .clone()

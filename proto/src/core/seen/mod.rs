@@ -12,6 +12,7 @@ mod poolers;
 mod postgres;
 mod remembered;
 mod requests;
+mod sync_state;
 
 pub use auto_reinit::*;
 pub use clean_stop::*;
@@ -25,3 +26,4 @@ pub use poolers::*;
 pub use postgres::*;
 pub use remembered::*;
 pub use requests::*;
+pub use sync_state::*;

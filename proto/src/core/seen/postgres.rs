@@ -3,7 +3,7 @@
 //! Each input of an election, a fence, a rewind or a removal is *known*, a *safe bound*, or *unknown*. Its comment says
 //! which it is when the measurement fails. No other value is ever put in the place of one that is unknown.
 
-use super::{Leftover, LeftoverKind, Upstream};
+use super::{Leftover, LeftoverKind, SyncState, Upstream};
 use crate::ids::{Epoch, SystemId};
 use crate::time::MonoTime;
 use crate::wal::{Lsn, Timeline, TimelineHistory};
@@ -235,8 +235,8 @@ pub struct WalSender {
     pub client_addr: Option<String>,
     /// What the sender does.
     pub state: SenderState,
-    /// `sync`, `quorum`, `potential`, `async`.
-    pub sync_state: String,
+    /// Whether commits wait for the standby.
+    pub sync_state: SyncState,
     /// `sync_priority`.
     pub sync_priority: i32,
     /// Written by the standby.

@@ -198,7 +198,7 @@ fn to_terminate(
     }
     let slot = Some(question.name.slot_name());
     let harms = |s: &&&WalSender| {
-        foreign.pids.contains(&s.pid) && (s.sync_state != "async" || s.slot == slot)
+        foreign.pids.contains(&s.pid) && (!s.sync_state.is_async() || s.slot == slot)
     };
     let pids: Vec<i32> = senders.iter().filter(harms).map(|s| s.pid).collect();
     if !pids.is_empty() {
@@ -233,7 +233,7 @@ fn is_withheld(
             && senders
                 .iter()
                 .any(|s| is_unfamiliar(name, config, known, s)));
-    is_doubtful && senders.iter().all(|sender| sender.sync_state == "async")
+    is_doubtful && senders.iter().all(|sender| sender.sync_state.is_async())
 }
 
 /// The local server as rules and reports must see it: a sender that does not count as a member's has a name of its own

@@ -2,7 +2,7 @@
 
 use crate::config::{ClusterConfig, Tags};
 use crate::core::judge::{cascade, damage};
-use crate::core::seen::{SqlSample, WalSender};
+use crate::core::seen::{SqlSample, SyncState, WalSender};
 use crate::dcs::{ClusterView, MemberRecord};
 use crate::ids::MemberName;
 use crate::wal::Lsn;
@@ -18,8 +18,8 @@ pub struct Candidate {
     pub lsn: Lsn,
     /// The WAL position that the standby has flushed, which shows whether it has caught up.
     pub flush_lsn: Lsn,
-    /// `sync`, `quorum`, `potential` or `async`, as PostgreSQL shows it.
-    pub sync_state: String,
+    /// Whether commits wait for the standby, as PostgreSQL shows it.
+    pub sync_state: SyncState,
     /// `sync_priority` of its tags.
     pub priority: i64,
     /// The standby is never promoted, so it is chosen only if no other is available.
@@ -50,7 +50,7 @@ pub fn candidates(
                 .record
                 .timeline
                 .filter(|_| entry.record.capabilities.is_some());
-            if sender.sync_state == "async"
+            if sender.sync_state.is_async()
                 && timeline.is_some_and(|its| Some(its) < sample.timeline)
             {
                 return None;

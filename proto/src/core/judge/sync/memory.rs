@@ -16,8 +16,8 @@ impl SyncMemory {
         let Some(from) = self.waits_from() else {
             return false;
         };
-        let counted = matches!(candidate.sync_state.as_str(), "sync" | "quorum");
-        let harmless = |s: &WalSender| s.sync_state == "async" || !s.busy || s.flush_lsn > from;
+        let counted = candidate.sync_state.confirms();
+        let harmless = |s: &WalSender| s.sync_state.is_async() || !s.busy || s.flush_lsn > from;
         counted && candidate.flush_lsn >= from && input.sample.wal_senders.iter().all(harmless)
     }
 

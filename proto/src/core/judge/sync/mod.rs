@@ -79,9 +79,8 @@ pub fn allows_checkpoint(
         return true;
     }
     if !sample.synchronous_standby_names.trim().is_empty() {
-        let mut states = sample.wal_senders.iter().map(|s| s.sync_state.as_str());
         return sample.commit_wait == CommitWait::Proved
-            && states.any(|state| matches!(state, "sync" | "quorum"));
+            && sample.wal_senders.iter().any(|s| s.sync_state.confirms());
     }
     // A standby that has not connected by now may be waiting for this checkpoint, to be rewound.
     if waited >= config.native.patience.duration() {

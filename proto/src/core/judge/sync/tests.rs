@@ -174,7 +174,7 @@ fn sync_state_alone_does_not_put_a_standby_into_the_key() {
     w.config.synchronous_node_count = 2;
     assert_eq!(w.step(), names("2 (a,b)"));
     w.apply(&names("2 (a,b)"));
-    assert_eq!(w.sender("b").sync_state, "sync");
+    assert_eq!(w.sender("b").sync_state.as_str(), "sync");
     w.sender("a").busy = true;
     let wait = SyncStep::Wait(SyncWait::Proof(vec!["b".into()]));
     assert_eq!(w.step(), wait, "no WAL has passed since the change");

@@ -114,11 +114,7 @@ fn log_changes(cx: &mut Context, sample: &SqlSample) {
 
 /// Strict mode: warns once each time that commits are left without a standby. Monitoring searches for this text.
 fn log_blocked(cx: &mut Context, step: &SyncStep, sample: &SqlSample) {
-    let mut states = sample
-        .wal_senders
-        .iter()
-        .map(|sender| sender.sync_state.as_str());
-    let confirms = states.any(|state| matches!(state, "sync" | "quorum"));
+    let confirms = sample.wal_senders.iter().any(|s| s.sync_state.confirms());
     let (blocks, grace) = match step {
         SyncStep::SetNames(names) if names.contains(STRICT_PLACEHOLDER) => (true, Duration::ZERO),
         SyncStep::Wait(SyncWait::NoStandby) => (true, RECONNECT_GRACE),
