@@ -512,7 +512,7 @@ async fn through_etcd(cluster: &Cluster, request: &OperatorRequest) -> CtlResult
 fn coming_back<'c>(before: &'c Cluster, now: &Cluster) -> Option<&'c MemberName> {
     let old = before.leader().filter(|old| now.leader() != Some(*old))?;
     let (_, record) = now.member(old.as_str())?;
-    let streams = record.replication_state.as_deref() == Some("streaming");
+    let streams = record.streams();
     let responds = record.state.as_deref() != Some(SILENT);
     (!streams && responds && now.leader().is_some()).then_some(old)
 }

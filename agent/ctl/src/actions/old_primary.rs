@@ -45,7 +45,7 @@ pub async fn possible_primary(cluster: &Cluster) -> Option<&MemberName> {
 /// Whether a standby streams from a server that is not another standby.
 fn sends_wal(cluster: &Cluster) -> bool {
     cluster.members().any(|(name, member)| {
-        member.replication_state.as_deref() == Some("streaming")
+        member.streams()
             && cascade::source(&cluster.view, name, &Tags(member.tags.clone())).is_none()
     })
 }

@@ -73,7 +73,7 @@ async fn choose(
     }
     let mut why = String::from("no member has a higher failover_priority than the leader");
     for (name, record) in members(cluster) {
-        let streams = record.replication_state.as_deref() == Some("streaming");
+        let streams = record.streams();
         if !streams || !record.is_running() || !cluster.heard.may_lead(name, record) {
             why = format!("{name} does not stream, or could not take over");
         } else if record.damaged {

@@ -94,7 +94,7 @@ pub async fn until_streaming(
         .and_then(|(_, leader)| leader.position());
     let mut patience = Patience::new(STREAM_LIMIT, goal, Instant::now());
     for (name, record) in before.standbys() {
-        if !affected(name) || record.replication_state.as_deref() != Some("streaming") {
+        if !affected(name) || !record.streams() {
             continue;
         }
         while let Err(replayed) = streams(session, record).await {

@@ -196,7 +196,7 @@ impl<'a> Run<'a> {
                     let report = now.report(member);
                     let record = now.member(member.as_str()).map(|(_, record)| record);
                     let replayed = record
-                        .filter(|record| record.replication_state.as_deref() != Some("streaming"))
+                        .filter(|record| !record.streams())
                         .and_then(|record| record.replay_lsn);
                     let reached = (replayed, report.and_then(|report| report.copied_bytes));
                     if reached > furthest {

@@ -21,8 +21,7 @@ const DELAY_CHECK: Duration = Duration::from_secs(2);
 
 fn follows(cluster: &Cluster, name: &MemberName) -> Option<()> {
     let (_, record) = cluster.member(name.as_str())?;
-    let streams = record.replication_state.as_deref() == Some("streaming")
-        || Tags(record.tags.clone()).nostream();
+    let streams = record.streams() || Tags(record.tags.clone()).nostream();
     (record.is_running() && (streams || cluster.leader() == Some(name))).then_some(())
 }
 

@@ -52,7 +52,7 @@ pub fn behind(
 ) -> Option<String> {
     let (_, record) = cluster.member(name.as_str())?;
     // Do not wait for a standby that only reads the archive: it always lags by part of a WAL segment.
-    let streams = record.replication_state.as_deref() == Some("streaming");
+    let streams = record.streams();
     (streams && position(record) < target)
         .then(|| format!("{name} has not caught up with the leader"))
 }
@@ -165,7 +165,7 @@ pub fn is_delayed(cluster: &Cluster, name: &MemberName) -> bool {
 }
 
 fn follows(standby: &MemberRecord, leader: &MemberRecord) -> bool {
-    let streams = standby.replication_state.as_deref() == Some("streaming");
+    let streams = standby.streams();
     let timelines = standby.timeline.zip(leader.timeline);
     Tags(standby.tags.clone()).nostream() || (streams && timelines.is_none_or(|(a, b)| a == b))
 }

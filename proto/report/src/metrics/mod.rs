@@ -16,7 +16,7 @@ use crate::rest::status::{
 };
 use proto::core::judge::{failsafe, tenure};
 use proto::core::seen::SqlSample;
-use proto::dcs::{PgRole, PgState, Trouble};
+use proto::dcs::{PgRole, PgState, ReplicationState, Trouble};
 use proto::time::MonoTime;
 use std::fmt::Display;
 
@@ -239,12 +239,12 @@ fn standby_part(page: &mut Page, sample: Option<&SqlSample>) {
         page.flag(
             "patroni_postgres_streaming",
             "1 while PostgreSQL streams from its primary.",
-            state == Some("streaming"),
+            state == Some(ReplicationState::Streaming),
         );
         page.flag(
             "patroni_postgres_in_archive_recovery",
             "1 while PostgreSQL replays from the archive.",
-            state == Some("in archive recovery"),
+            state == Some(ReplicationState::InArchiveRecovery),
         );
     }
 }

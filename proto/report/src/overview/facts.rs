@@ -258,5 +258,5 @@ impl Facts {
 }
 
 pub(super) fn is_streaming(record: &MemberRecord) -> bool {
-    record.is_running() && record.replication_state.as_deref() == Some("streaming")
+    record.is_running() && record.streams()
 }

@@ -76,11 +76,10 @@ pub fn member_state<'r>(role: &str, record: &'r MemberRecord) -> &'r str {
     if role == "leader" && is_promoting(record) {
         return PROMOTING;
     }
-    let state = match &record.replication_state {
-        Some(_) if !matches!(role, "leader" | "promoted") => &record.replication_state,
-        _ => &record.state,
-    };
-    state.as_deref().unwrap_or_default()
+    match &record.replication_state {
+        Some(state) if !matches!(role, "leader" | "promoted") => state.as_str(),
+        _ => record.state.as_deref().unwrap_or_default(),
+    }
 }
 
 /// Host and port of a connection URL such as `postgres://192.0.2.1:5432/postgres`.

@@ -6,7 +6,7 @@ use super::{Published, peer};
 use proto::config::Tags;
 use proto::core::judge::election::{self, Obstacle};
 use proto::core::seen::PeerStatus;
-use proto::dcs::{ClusterView, LeaderRecord, MemberRecord};
+use proto::dcs::{ClusterView, LeaderRecord, MemberRecord, ReplicationState};
 use proto::ids::{LeaseId, MemberName, Revision};
 use proto::wal::{Lsn, Timeline};
 use serde_json::{Map, Value};
@@ -169,7 +169,7 @@ fn read(record: &mut MemberRecord, status: &Map<String, Value>) {
     };
     record.state = text("state");
     record.role = text("role");
-    record.replication_state = text("replication_state");
+    record.replication_state = text("replication_state").map(ReplicationState::from);
     let timeline = status.get("timeline").and_then(Value::as_u64);
     record.timeline = timeline
         .and_then(|number| u32::try_from(number).ok())

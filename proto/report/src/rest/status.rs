@@ -5,7 +5,7 @@ use super::Published;
 use super::stamp;
 use proto::config::SyncMode;
 use proto::core::seen::{ScheduledRestart, Sql, SqlSample, WalSender};
-use proto::dcs::{PgRole, PgState};
+use proto::dcs::{PgRole, PgState, ReplicationState};
 use serde_json::{Map, Value, json};
 
 /// `state` if PostgreSQL should be running but does not respond. It appears only in REST responses, never in etcd.
@@ -36,11 +36,13 @@ pub fn shown_role(published: &Published) -> PgRole {
 }
 
 /// `streaming` or `in archive recovery`, of a server in recovery.
-pub fn replication_state(sample: &SqlSample) -> Option<&'static str> {
+pub fn replication_state(sample: &SqlSample) -> Option<ReplicationState> {
     let streaming = sample.receiver.as_ref().is_some_and(|r| r.streams());
     match (sample.in_recovery, streaming) {
-        (true, true) => Some("streaming"),
-        (true, false) => sample.has_restore_command.then_some("in archive recovery"),
+        (true, true) => Some(ReplicationState::Streaming),
+        (true, false) => sample
+            .has_restore_command
+            .then_some(ReplicationState::InArchiveRecovery),
         (false, _) => None,
     }
 }

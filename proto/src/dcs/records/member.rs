@@ -121,8 +121,8 @@ pub struct MemberRecord {
     pub replay_lsn: Option<Lsn>,
     /// The received WAL position; standbys only.
     pub receive_lsn: Option<Lsn>,
-    /// `streaming` or `in archive recovery`.
-    pub replication_state: Option<String>,
+    /// How a standby gets its WAL.
+    pub replication_state: Option<ReplicationState>,
     /// The member's timeline.
     pub timeline: Option<Timeline>,
     /// The member's scheduled restart, if any.
@@ -181,7 +181,7 @@ impl MemberRecord {
             xlog_location: lsn(&map, "xlog_location"),
             replay_lsn: lsn(&map, "replay_lsn"),
             receive_lsn: lsn(&map, "receive_lsn"),
-            replication_state: text(&map, "replication_state"),
+            replication_state: text(&map, "replication_state").map(ReplicationState::from),
             timeline: number(&map, "timeline")
                 .and_then(|n| u32::try_from(n).ok())
                 .filter(|n| *n != 0)
@@ -257,7 +257,10 @@ impl MemberRecord {
         put("xlog_location", position(self.xlog_location));
         put("replay_lsn", position(self.replay_lsn));
         put("receive_lsn", position(self.receive_lsn));
-        put("replication_state", text(&self.replication_state));
+        put(
+            "replication_state",
+            self.replication_state.as_ref().map(|state| json!(state)),
+        );
         put("timeline", self.timeline.map(|t| json!(t.0)));
         put("scheduled_restart", self.scheduled_restart.clone());
         put("pause", self.pause.then_some(Value::Bool(true)));
@@ -294,6 +297,11 @@ impl MemberRecord {
         self.tags.get(name).filter(|v| !v.is_null())
     }
 
+    /// Whether the member says that it streams.
+    pub fn streams(&self) -> bool {
+        self.replication_state == Some(ReplicationState::Streaming)
+    }
+
     /// Whether the member says that it is the primary.
     pub fn is_primary(&self) -> bool {
         matches!(self.role.as_deref(), Some("primary" | "master"))
@@ -302,6 +310,16 @@ impl MemberRecord {
     /// Whether the member says that its PostgreSQL accepts connections.
     pub fn is_running(&self) -> bool {
         self.state.as_deref() == Some(PgState::Running.as_str())
+    }
+}
+
+crate::words::open_words! {
+    /// `replication_state` in the member key and in REST.
+    ReplicationState {
+        /// The standby receives WAL from another server.
+        Streaming = "streaming",
+        /// The standby does not stream, and has a `restore_command`.
+        InArchiveRecovery = "in archive recovery",
     }
 }
 

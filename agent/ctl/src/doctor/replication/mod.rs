@@ -13,6 +13,7 @@ use garden_report::overview::problems;
 use garden_report::rest::preflight::Topic;
 use proto::config::SyncMode;
 use proto::core::judge::defaults;
+use proto::dcs::ReplicationState;
 use proto::ids::MemberName;
 use proto::wal::megabytes;
 
@@ -36,10 +37,11 @@ pub fn streams(patient: &Patient<'_>, notes: &mut Notes) {
     notes.keep(problems::foreign_senders(&patient.facts()));
     let written = cluster.view.status.optime.unwrap_or_default();
     for (name, record) in cluster.standbys().filter(|(_, record)| record.is_running()) {
-        let trouble = match record.replication_state.as_deref() {
-            Some("streaming") => None,
+        let trouble = match &record.replication_state {
+            Some(ReplicationState::Streaming) => None,
             Some(state) => Some(format!(
-                "{name} does not stream from the leader ({state}): `gardenctl explain {name}` says why"
+                "{name} does not stream from the leader ({}): `gardenctl explain {name}` says why",
+                state.as_str()
             )),
             None => Some(match not_streaming(patient, name) {
                 Some(why) => format!("{name} receives no WAL: {why}"),
@@ -54,7 +56,7 @@ pub fn streams(patient: &Patient<'_>, notes: &mut Notes) {
             .map_or(0, |position| written.bytes_ahead_of(position));
         // Report lag only for streaming standbys. The others were already reported above as not
         // streaming.
-        let streams = record.replication_state.as_deref() == Some("streaming");
+        let streams = record.streams();
         if streams && lag > cluster.config.maximum_lag_on_failover {
             notes.warn(
                 CHECK,
@@ -81,8 +83,8 @@ fn standby_leader(patient: &Patient<'_>, notes: &mut Notes, check: Check) {
             .standby_cluster
             .as_ref()
             .is_some_and(|source| source.host.is_some());
-        match (record.replication_state.as_deref(), patient.trouble(name)) {
-            (state, why) if state.is_none() || (expects_stream && state != Some("streaming")) => {
+        match (&record.replication_state, patient.trouble(name)) {
+            (state, why) if state.is_none() || (expects_stream && !record.streams()) => {
                 let why = why.unwrap_or_else(|| format!("check standby_cluster and the link to the source; `gardenctl explain {name}` says more"));
                 notes.fail(
                     check,

@@ -182,10 +182,10 @@ fn role(cluster: &Cluster, bundle: &Bundle) -> Found {
     match (
         record.state.as_deref(),
         record.role.as_deref(),
-        record.replication_state.as_deref(),
+        record.streams(),
     ) {
         (Some("running"), Some("primary" | "standby_leader"), _) => Found::Ready("leads"),
-        (Some("running"), _, Some("streaming")) => Found::Ready("streams in"),
+        (Some("running"), _, true) => Found::Ready("streams in"),
         (Some(CLONING), ..) if cluster.leader().is_some() => {
             Found::Work(format!("{name} is being cloned"))
         }

@@ -58,7 +58,7 @@ fn best(facts: &Facts) -> Option<(&MemberName, &MemberRecord)> {
 
 fn failover(facts: &Facts, name: &MemberName, record: &MemberRecord) -> Step {
     let config = &facts.config;
-    let streams = record.replication_state.as_deref() == Some("streaming");
+    let streams = record.streams();
     let may_run = failsafe::second_primary(&facts.view, config, name).is_some()
         // The candidate refuses while it seems to get WAL from a primary without the lock.
         || facts.has_unattended_primary()

@@ -65,7 +65,7 @@ fn refuses_handover<'a>(facts: &'a Facts, last: &[Step]) -> Option<&'a MemberNam
     let Action::Failover { candidate, .. } = &last.first()?.action else {
         return None;
     };
-    let streams = facts.view.member(candidate)?.replication_state.as_deref() == Some("streaming");
+    let streams = facts.view.member(candidate)?.streams();
     facts
         .leader()
         .filter(|name| responds(facts, name) && !streams)

@@ -9,7 +9,7 @@ use super::Query;
 use super::size;
 use super::status::{replication_state, sample, shown_role, shown_state, sync_duty};
 use proto::core::seen::Process;
-use proto::dcs::{PgRole, PgState};
+use proto::dcs::{PgRole, PgState, ReplicationState};
 use proto::time::MonoTime;
 use proto::wal::Lsn;
 use serde_json::{Map, Value};
@@ -260,7 +260,7 @@ fn replica_ok(published: &Published, role: PgRole, query: &Query) -> bool {
     let Some(sample) = sample(published).filter(|_| running && role == PgRole::Replica) else {
         return false;
     };
-    let wanted = query.get("replication_state");
+    let wanted = query.get("replication_state").map(ReplicationState::from);
     let in_state = wanted.is_none() || wanted == replication_state(sample);
     let limit = query.get("lag").and_then(size::bytes);
     let behind = |limit| lag_from(published, sample.replay_lsn) > i128::from(limit);
@@ -324,7 +324,7 @@ pub fn ready(published: &Published, query: &Query, now: MonoTime) -> bool {
     let Some(sample) = sample(published).filter(|_| published.state == PgState::Running) else {
         return false;
     };
-    if has_wrong_data(published) || replication_state(sample) != Some("streaming") {
+    if has_wrong_data(published) || replication_state(sample) != Some(ReplicationState::Streaming) {
         return false;
     }
     if published.view.is_none() && latest_end(published).is_none() {

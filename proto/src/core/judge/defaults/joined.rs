@@ -30,7 +30,7 @@ pub(crate) fn current(view: &ClusterView) -> JoinedMembers {
         .filter(|(_, m)| m.record.api_url.is_some())
     {
         let (record, joined) = (&entry.record, members.entry(name.clone()).or_default());
-        let streams = record.replication_state.as_deref() == Some("streaming");
+        let streams = record.streams();
         // While a standby confirms commits, the beginning of strict mode blocks nothing.
         joined.served |= record.is_running()
             && (streams || view.leader_name() == Some(name))

@@ -150,7 +150,7 @@ fn others<'a>(
 }
 
 fn streams(record: &MemberRecord) -> bool {
-    record.is_running() && record.replication_state.as_deref() == Some("streaming")
+    record.is_running() && record.streams()
 }
 
 /// The other standbys that stream on the leader's timeline.

@@ -74,7 +74,7 @@ fn reports_its_stream(member: &MemberRecord) -> bool {
 }
 
 fn key_streams(member: &MemberRecord) -> bool {
-    member.replication_state.as_deref() == Some("streaming")
+    member.streams()
 }
 
 /// Whether etcd shows a reason to check a sender of this member.

@@ -70,6 +70,5 @@ pub fn absence(input: &SlotInput<'_>) -> Absence {
 
 fn streams(member: &MemberRecord) -> bool {
     // Patroni before 3.0.4 publishes this as the state.
-    member.state.as_deref() == Some("streaming")
-        || (member.is_running() && member.replication_state.as_deref() == Some("streaming"))
+    member.state.as_deref() == Some("streaming") || (member.is_running() && member.streams())
 }

@@ -99,9 +99,7 @@ fn member_record(cx: &Context) -> MemberRecord {
             .and_then(|s| lag::position(s).some()),
         replay_lsn: replica.filter(|_| quiet).and_then(|s| s.replay_lsn.some()),
         receive_lsn: replica.filter(|_| quiet).and_then(|s| s.receive_lsn.some()),
-        replication_state: replica
-            .and_then(standing::replication_state)
-            .map(str::to_owned),
+        replication_state: replica.and_then(standing::replication_state),
         timeline: sample
             .filter(|_| !is_unpublished(cx))
             .and_then(|s| s.timeline),

@@ -6,7 +6,7 @@ use crate::core::rules::context::Context;
 use crate::core::seen::{
     DataDir, Job, LastLocked, Phase, Process, RunningJob, ScheduledRestart, Sql, SqlSample,
 };
-use crate::dcs::{PgRole, PgState};
+use crate::dcs::{PgRole, PgState, ReplicationState};
 use crate::time::MonoTime;
 use crate::wal::Timeline;
 use serde_json::{Map, Value, json};
@@ -155,11 +155,12 @@ pub fn failsafe_active(cx: &Context) -> bool {
 }
 
 /// `replication_state`: `streaming`, `in archive recovery`, or nothing.
-pub fn replication_state(sample: &SqlSample) -> Option<&'static str> {
+pub fn replication_state(sample: &SqlSample) -> Option<ReplicationState> {
     if sample.receiver.as_ref().is_some_and(|r| r.streams()) {
-        return Some("streaming");
+        return Some(ReplicationState::Streaming);
     }
-    (sample.in_recovery && sample.has_restore_command).then_some("in archive recovery")
+    (sample.in_recovery && sample.has_restore_command)
+        .then_some(ReplicationState::InArchiveRecovery)
 }
 
 /// `scheduled_restart` in the member key.

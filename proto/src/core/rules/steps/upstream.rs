@@ -274,7 +274,7 @@ fn may_stand_in(
 ) -> bool {
     let has_all = view.sync.lists(name) && election::quorum(view, &cx.settings.cluster) == 0;
     let is_safe = !cx.alive() && (has_all || !view.sync.involves(&cx.settings.me));
-    record.replication_state.as_deref() == Some("streaming")
+    record.streams()
         && !record.choices.contains(&Choice::Delayed)
         && (is_safe || !election::sync_active(view, &cx.settings.cluster))
 }
