@@ -53,6 +53,6 @@ pub use source::Loader;
 pub use types::{
     AgentConfig, BootstrapConfig, CertificateCheck, Commands, ConfRole, ControlConfig, Credentials,
     CtlConfig, CustomMethod, EtcdConfig, EtcdSection, LogConfig, Overrides, PostgresConfig,
-    ReplicaMethod, RestApiConfig, ServerTls, VerifyClient, WatchdogConfig, WatchdogMode,
+    ReplicaMethod, RestApiConfig, ServerTls, TlsMode, VerifyClient, WatchdogConfig, WatchdogMode,
 };
 pub use value::percent_decode;

@@ -314,19 +314,51 @@ pub struct Credentials {
     pub options: BTreeMap<String, String>,
 }
 
+/// libpq's `sslmode`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TlsMode {
+    /// No TLS.
+    Disable,
+    /// TLS only if the server demands it.
+    Allow,
+    /// TLS if the server offers it.
+    Prefer,
+    /// TLS, or no connection.
+    Require,
+    /// TLS with a trusted certificate.
+    VerifyCa,
+    /// TLS with a trusted certificate that names the host.
+    VerifyFull,
+}
+
+impl TlsMode {
+    const WORDS: [&'static str; 6] = [
+        "disable",
+        "allow",
+        "prefer",
+        "require",
+        "verify-ca",
+        "verify-full",
+    ];
+
+    /// `None` for a word that libpq would refuse.
+    pub fn parse(word: &str) -> Option<Self> {
+        let modes = [
+            Self::Disable,
+            Self::Allow,
+            Self::Prefer,
+            Self::Require,
+            Self::VerifyCa,
+            Self::VerifyFull,
+        ];
+        let mut named = Self::WORDS.into_iter().zip(modes);
+        named.find_map(|(name, mode)| (name == word).then_some(mode))
+    }
+}
+
 /// The options of libpq that take one of a few words. A mistyped one must not mean the weaker default.
 const CHOICES: [(&str, &[&str]); 4] = [
-    (
-        "sslmode",
-        &[
-            "disable",
-            "allow",
-            "prefer",
-            "require",
-            "verify-ca",
-            "verify-full",
-        ],
-    ),
+    ("sslmode", &TlsMode::WORDS),
     ("channel_binding", &["disable", "prefer", "require"]),
     ("gssencmode", &["disable", "prefer", "require"]),
     ("sslnegotiation", &["postgres", "direct"]),
@@ -347,7 +379,16 @@ impl Credentials {
         })
     }
 
-    /// These credentials without such options, for the member's own server. An agent that cannot log in there would
+    /// `sslmode`, or the [`Self::mistake`]. The default is `prefer`, as in libpq.
+    pub fn tls_mode(&self) -> Result<TlsMode, String> {
+        if let Some(mistake) = self.mistake() {
+            return Err(mistake);
+        }
+        let word = self.options.get("sslmode").map(String::as_str);
+        Ok(word.and_then(TlsMode::parse).unwrap_or(TlsMode::Prefer))
+    }
+
+    /// These credentials without mistyped options, for the member's own server. An agent that cannot log in there would
     /// take a running member down.
     pub fn for_own_server(&self) -> Self {
         let mut own = self.clone();

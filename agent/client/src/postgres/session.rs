@@ -8,8 +8,8 @@ use crate::disk;
 use crate::postgres::causes;
 use crate::postgres::replication_mode::{Inside, Startup};
 use crate::tls::{self, ClientTls, RevocationFiles, Trust};
-use garden_config::Credentials;
 use garden_config::secret::Secret;
+use garden_config::{Credentials, TlsMode};
 use nix::sys::socket::{setsockopt, sockopt};
 use proto::core::reason::Cause;
 use proto::time::human;
@@ -84,12 +84,14 @@ pub struct Session<'a> {
 
 /// Connects to one host, with the fallback of `sslmode=prefer`.
 pub async fn connect(address: &Address, session: &Session<'_>) -> Result<Client, ConnectError> {
-    if let (Address::Tcp(..), Some(mistake)) = (address, session.credentials.mistake()) {
-        return Err(ConnectError::Other(mistake));
-    }
     let mode = match address {
         Address::Socket(..) => TlsMode::Disable,
-        Address::Tcp(..) => TlsMode::of(session.credentials),
+        Address::Tcp(..) => match session.credentials.tls_mode() {
+            // The two differ only in whether TLS is tried first.
+            Ok(TlsMode::Allow) => TlsMode::Prefer,
+            Ok(mode) => mode,
+            Err(mistake) => return Err(ConnectError::Other(mistake)),
+        },
     };
     let kept = match session.credentials.password {
         Some(_) => None,
@@ -314,30 +316,6 @@ fn tune(socket: &TcpStream) {
     }
 }
 
-/// `sslmode`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum TlsMode {
-    Disable,
-    Prefer,
-    Require,
-    VerifyCa,
-    VerifyFull,
-}
-
-impl TlsMode {
-    /// Reads `sslmode`; the default is `prefer`, as in libpq. `allow` is treated as `prefer`, because the two differ
-    /// only in whether TLS is tried first.
-    fn of(credentials: &Credentials) -> Self {
-        match credentials.options.get("sslmode").map(String::as_str) {
-            Some("disable") => Self::Disable,
-            Some("require") => Self::Require,
-            Some("verify-ca") => Self::VerifyCa,
-            Some("verify-full") => Self::VerifyFull,
-            Some(_) | None => Self::Prefer,
-        }
-    }
-}
-
 impl Session<'_> {
     fn option(&self, key: &str) -> Option<&str> {
         self.credentials
@@ -370,7 +348,7 @@ impl Session<'_> {
         };
         config.ssl_mode(match mode {
             TlsMode::Disable => SslMode::Disable,
-            TlsMode::Prefer => SslMode::Prefer,
+            TlsMode::Allow | TlsMode::Prefer => SslMode::Prefer,
             TlsMode::Require | TlsMode::VerifyCa | TlsMode::VerifyFull => SslMode::Require,
         });
         if self.option("sslnegotiation") == Some("direct") && mode != TlsMode::Prefer {

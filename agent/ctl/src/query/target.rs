@@ -4,6 +4,7 @@ use crate::args::Query;
 use crate::error::chain;
 use garden_client::postgres::pgpass;
 use garden_client::tls::{ClientTls, Trust, client_config};
+use garden_config::TlsMode;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -73,13 +74,14 @@ impl Target {
     pub async fn connect(&self) -> Result<Client, String> {
         use tokio_postgres::config::SslMode;
         let mut config = self.config.clone();
-        config.ssl_mode(match self.mode.as_str() {
-            "disable" | "allow" => SslMode::Disable,
-            "prefer" => SslMode::Prefer,
-            "require" | "verify-ca" | "verify-full" => SslMode::Require,
-            other => return Err(format!("invalid sslmode value: {other:?}")),
+        let mode = TlsMode::parse(&self.mode)
+            .ok_or_else(|| format!("invalid sslmode value: {:?}", self.mode))?;
+        config.ssl_mode(match mode {
+            TlsMode::Disable | TlsMode::Allow => SslMode::Disable,
+            TlsMode::Prefer => SslMode::Prefer,
+            TlsMode::Require | TlsMode::VerifyCa | TlsMode::VerifyFull => SslMode::Require,
         });
-        let tls = client_config(&self.tls()).map_err(|err| chain(&err))?;
+        let tls = client_config(&Self::tls(mode)).map_err(|err| chain(&err))?;
         let tls = MakeRustlsConnect::new(Arc::unwrap_or_clone(tls));
         let connected = tokio::time::timeout(CONNECT_LIMIT, config.connect(tls)).await;
         let (client, connection) = connected
@@ -103,9 +105,9 @@ impl Target {
     }
 
     /// As in libpq, the server's certificate is verified only with `verify-ca` or `verify-full`.
-    fn tls(&self) -> ClientTls {
+    fn tls(mode: TlsMode) -> ClientTls {
         let file = |name: &str| std::env::var_os(name).map(PathBuf::from);
-        let verified = matches!(self.mode.as_str(), "verify-ca" | "verify-full");
+        let verified = matches!(mode, TlsMode::VerifyCa | TlsMode::VerifyFull);
         let trust = match file("PGSSLROOTCERT") {
             _ if !verified => Trust::Anybody,
             Some(path) if path.as_os_str() != "system" => Trust::Ca(path),
@@ -113,7 +115,7 @@ impl Target {
         };
         ClientTls {
             trust,
-            any_host_name: self.mode != "verify-full",
+            any_host_name: mode != TlsMode::VerifyFull,
             certificate: file("PGSSLCERT").map(|cert| (cert, file("PGSSLKEY"))),
             key_password: None,
         }
