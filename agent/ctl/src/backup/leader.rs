@@ -28,8 +28,6 @@ const GRACE: Duration = Duration::from_secs(5);
 /// The same for a request that waits: a new leader must first claim the repository.
 const WAITING_GRACE: Duration = Duration::from_secs(30);
 
-const NOT_LEADING: &str = "does not lead yet";
-
 /// The error of every command that needs a repository.
 pub const NO_REPOSITORY: &str = "garden.backup.repository is not set";
 
@@ -38,6 +36,22 @@ pub struct Leader {
     pub name: MemberName,
     record: MemberRecord,
     pub state: State,
+}
+
+/// Why the leader's state is not known at present.
+enum Unknown {
+    /// This member has the leader lock, and reports that it does not lead.
+    NotLeading(MemberName),
+    Other(String),
+}
+
+impl From<Unknown> for String {
+    fn from(why: Unknown) -> Self {
+        match why {
+            Unknown::NotLeading(name) => format!("{name} does not lead yet"),
+            Unknown::Other(why) => why,
+        }
+    }
 }
 
 /// The cluster, and the session that reaches it.
@@ -54,13 +68,13 @@ pub fn refuse<T>(finding: Finding) -> CtlResult<T> {
 
 impl Watch<'_> {
     /// The leader, or why its state is not known at present. Fails if it runs a program that makes no backups.
-    async fn look(self, endpoint: &str, limit: Duration) -> CtlResult<Result<Leader, String>> {
+    async fn look(self, endpoint: &str, limit: Duration) -> CtlResult<Result<Leader, Unknown>> {
         let cluster = match self.cluster.read_again().await {
             Ok(cluster) => cluster,
-            Err(err) => return Ok(Err(chain(&err))),
+            Err(err) => return Ok(Err(Unknown::Other(chain(&err)))),
         };
         let Some((name, record)) = cluster.leader_member() else {
-            return Ok(Err(String::from("there is no leader")));
+            return Ok(Err(Unknown::Other(String::from("there is no leader"))));
         };
         let mut urls = cluster.contacts();
         urls.retain(|member, _| member == name && record.capabilities.is_some());
@@ -77,9 +91,10 @@ impl Watch<'_> {
                     state,
                 }));
             }
-            Some(Reply::State(_)) => return Ok(Err(format!("{name} {NOT_LEADING}"))),
+            Some(Reply::State(_)) => return Ok(Err(Unknown::NotLeading(name.clone()))),
             Some(Reply::Unanswered(why)) => {
-                return Ok(Err(format!("{name} does not report the backups: {why}")));
+                let why = format!("{name} does not report the backups: {why}");
+                return Ok(Err(Unknown::Other(why)));
             }
             Some(Reply::Older) => "an older agent",
             Some(Reply::Patroni) | None => "Patroni",
@@ -110,7 +125,7 @@ impl Watch<'_> {
             self.find(|_| true).await?;
             match self.look("backup?fresh=1", REQUEST_LIMIT).await? {
                 // A busy leader doubts its role for a moment.
-                Err(why) if why.ends_with(NOT_LEADING) && began.elapsed() < START_LIMIT => {
+                Err(Unknown::NotLeading(_)) if began.elapsed() < START_LIMIT => {
                     tokio::time::sleep(POLL).await;
                 }
                 outcome => break outcome,
@@ -215,7 +230,7 @@ impl Watch<'_> {
                 }
                 Err(why) => {
                     unhindered = Instant::now();
-                    why
+                    String::from(why)
                 }
             };
             if worked.elapsed() > IDLE_LIMIT {
