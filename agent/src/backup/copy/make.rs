@@ -114,6 +114,7 @@ async fn before_drop(
         previous < position && position <= lsn,
         "the copy ends at {position}, but {table} was dropped at {lsn}"
     );
+    let left_out = recovered.left_out.clone();
     let mut made = opened(recovered).await?;
     let present = dump::find(&made.server, table).await?;
     ensure!(
@@ -123,8 +124,7 @@ async fn before_drop(
     let client = dump::connect(&made.server, table.database.as_deref()).await?;
     dump::family(&client, &found).await?;
     let text = |time: Timestamp| time.strftime("%F %T%.6f+00").to_string();
-    made.notes
-        .retain(|note| !note.starts_with("The first that is left out"));
+    made.notes.retain(|note| Some(note) != left_out.as_ref());
     made.notes.push(format!(
         "{table} was dropped at {}. The copy has all earlier commits.",
         text(time)

@@ -70,6 +70,8 @@ pub struct Recovered {
     pub present: Timeline,
     /// Sentences for the operator.
     pub notes: Vec<String>,
+    /// The one of them that names the first transaction after the target.
+    pub left_out: Option<String>,
 }
 
 /// Makes the checks of [`recover`] that change nothing, and says what it would do.
@@ -157,7 +159,7 @@ async fn build(programs: &Programs, request: &Request) -> Result<Recovered> {
         }
         match examined(programs, &copy, request, &plan, &end).await {
             Err(error) => attempts.fall_back(programs, request, judged(error)).await?,
-            Ok((pages, notes)) => {
+            Ok((pages, notes, left_out)) => {
                 return Ok(Recovered {
                     identity: (end.system, end.history.timeline),
                     server: copy,
@@ -169,20 +171,21 @@ async fn build(programs: &Programs, request: &Request) -> Result<Recovered> {
                     timeline: plan.history.timeline,
                     present: plan.present.timeline,
                     notes,
+                    left_out,
                 });
             }
         }
     }
 }
 
-/// Examines a copy that has reached its target, and returns the sentences for the operator.
+/// Examines a copy that has reached its target, and returns the sentences for the operator and [`Recovered::left_out`].
 async fn examined(
     programs: &Programs,
     copy: &Private,
     request: &Request,
     plan: &Plan,
     end: &replay::End,
-) -> Result<(Pages, Vec<String>)> {
+) -> Result<(Pages, Vec<String>, Option<String>)> {
     let client = copy.session().await?;
     examine::databases(programs, end.last_commit, &client).await?;
     let timeline = plan.history.timeline;
@@ -203,11 +206,12 @@ async fn examined(
     let last = end.last_commit.map(|time| time.strftime("%F %T%.f+00"));
     notes.extend(last.map(|time| format!("The last restored transaction is from {time}.")));
     let next = copy.logged("recovery stopping before").pop();
-    notes.extend(next.map(|what| format!("The first that is left out is the {what}.")));
+    let left_out = next.map(|what| format!("The first that is left out is the {what}."));
+    notes.extend(left_out.clone());
     drop(client);
     let (pages, verified) = pages::verify(copy, request, &plan.backup).await?;
     notes.push(verified);
-    Ok((pages, notes))
+    Ok((pages, notes, left_out))
 }
 
 /// Why this backup was chosen, and what speaks against it.
