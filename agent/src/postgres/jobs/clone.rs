@@ -1,9 +1,10 @@
 //! Clones or reinitializes a standby, with `pg_basebackup` or a custom replica creation method.
 //!
-//! Two defaults differ from Patroni's. `pg_basebackup` requests a fast checkpoint unless the operator has set
-//! `checkpoint`. And the directory has a marker file until the clone is complete, so that an incomplete clone is never
-//! started (S18).
+//! Three defaults differ from Patroni's. `pg_basebackup` requests a fast checkpoint unless the operator has set
+//! `checkpoint`. The source compresses the data ([`compression`]). And the directory has a marker file until the clone
+//! is complete, so that an incomplete clone is never started (S18).
 
+use super::compression;
 use super::config_copies::restore_config_copies;
 use super::fits;
 use super::flush;
@@ -32,7 +33,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// How often `pg_basebackup` is tried before the next method.
+/// How often `pg_basebackup` is tried before the next method. An attempt that may have failed for its compression does
+/// not count.
 const BASEBACKUP_TRIES: u32 = 2;
 
 /// The minimum interval between two measurements of the data directory's size.
@@ -382,9 +384,9 @@ async fn basebackup(
     conninfo: &str,
 ) -> Result<(), JobError> {
     let tablespaces = replace::tablespaces(job, source).await?;
+    let mut compress = compression::option(job, config).await;
     let mut tries = 0;
     loop {
-        tries += 1;
         target_dir::see_to(job, target_dir::prepare).await?;
         target_dir::see_to(job, |dir| target_dir::fillable(dir, false, BASEBACKUP)).await?;
         job.ctx().progress.begin(Kind::Clone);
@@ -393,6 +395,7 @@ async fn basebackup(
         let wal = configured_wal(config).map(Path::to_owned);
         let begin = move || places::begin(&dir, wal.as_deref(), &tablespaces);
         let mut args = basebackup_args(config, conninfo);
+        args.extend(compress.map(OsString::from));
         args.extend(
             source_check::slot_option(job, source)
                 .await
@@ -416,7 +419,14 @@ async fn basebackup(
                 return Ok(());
             }
             Err(JobError::Cancelled) => return Err(JobError::Cancelled),
+            Err(failure) if compress.is_some() && !compression::has_worked(&config.data_dir) => {
+                tracing::warn!(%failure, "pg_basebackup failed, and is repeated without compression");
+                wipe::data_dir(job, &Upstream::None, By::Agent).await?;
+                compress = None;
+                continue;
+            }
             Err(failure) => {
+                tries += 1;
                 tracing::error!(%failure, tries, "pg_basebackup failed");
                 wipe::data_dir(job, &Upstream::None, By::Agent).await?;
                 if tries == BASEBACKUP_TRIES {

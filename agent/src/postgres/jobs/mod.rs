@@ -12,6 +12,7 @@ pub(crate) mod blockers;
 pub(crate) mod bootstrap;
 pub(crate) mod clean_stop;
 pub(crate) mod clone;
+mod compression;
 mod config_copies;
 pub mod copy_slots;
 pub(crate) mod cut_off;

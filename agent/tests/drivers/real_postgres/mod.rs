@@ -3,6 +3,7 @@
 mod archive;
 mod causes;
 mod closed;
+mod compression;
 mod habits;
 mod jobs;
 mod lost;

@@ -15,7 +15,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 use support::programs::postgres_dir;
 
-fn root_of(name: &str) -> PathBuf {
+pub(super) fn root_of(name: &str) -> PathBuf {
     std::env::temp_dir().join(format!("garden-jobs-{}-{name}", std::process::id()))
 }
 
@@ -28,7 +28,7 @@ fn shell(node: &Node, script: &str) {
 }
 
 /// Replaces a program of the member with a script, in which `$real` is that program.
-fn wrap(node: &Node, program: &str, script: &str) {
+pub(super) fn wrap(node: &Node, program: &str, script: &str) {
     let path = node.root.join(program);
     let text = format!("#!/bin/sh\nreal={}/{program}\n{script}\n", postgres_dir());
     fs::write(&path, text).expect("written");

@@ -40,7 +40,7 @@ async fn is_refused(node: &mut Node, job: Job, cause: &str) {
 }
 
 /// Creates a table with this clause, and damages it. Returns its file's name.
-async fn damage(node: &Node, clause: &str) -> String {
+pub(super) async fn damage(node: &Node, clause: &str) -> String {
     let create = format!("CREATE TABLE t WITH (autovacuum_enabled = off) {clause} AS SELECT 1 n");
     node.query(&create).await;
     node.query("CHECKPOINT").await;
