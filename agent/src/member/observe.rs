@@ -113,6 +113,7 @@ impl Member {
         }
         self.leave_if_replaced(snapshot);
         self.postgres.note_hosts(&view);
+        self.postgres.leaderless(view.leader.is_none());
         self.observation.dcs.view = Some(view);
         self.trust.snapshot(&mut self.observation.dcs, moment());
         let orders = self.holder.adopt(&mut self.observation, &self.settings.me);

@@ -10,6 +10,7 @@ use super::jobs::lost;
 use super::observe::archiver;
 use super::observe::sampler::{Pace, sampler};
 use super::observe::{health, lookups};
+use super::quiet;
 use super::shared::callbacks::Callbacks;
 use super::shared::event::PgEvent;
 use super::shared::{ProcessSet, Shared};
@@ -95,6 +96,7 @@ impl Postgres {
             filling: Default::default(),
             led: watch::Sender::default(),
             archive_off: false.into(),
+            leaderless: watch::Sender::default(),
             course: watch::Sender::default(),
             senders: watch::Sender::default(),
             hosts: watch::Sender::default(),
@@ -110,6 +112,7 @@ impl Postgres {
         tokio::spawn(health::watch(shared.clone(), stop.clone()));
         tokio::spawn(lookups::watch(shared.clone(), stop.clone()));
         tokio::spawn(archiver::watch(shared.clone(), stop.clone()));
+        tokio::spawn(quiet::watch(shared.clone(), stop.clone()));
         tokio::spawn(clean_stop::examine(shared.clone()));
         tokio::spawn(lost::expire(shared.ctx.clone(), stop.clone()));
         tokio::spawn(Driver::new(shared.clone(), pace.clone()).run(inbox, stop.clone()));
@@ -281,6 +284,13 @@ impl Postgres {
         self.shared
             .hosts
             .send_if_modified(|known| std::mem::replace(known, hosts) != *known);
+    }
+
+    /// Notes whether the cluster lacks a leader. A standby then retries an unreachable upstream less often.
+    pub fn leaderless(&self, is_so: bool) {
+        self.shared
+            .leaderless
+            .send_if_modified(|known| std::mem::replace(known, is_so) != is_so);
     }
 
     /// A member's host name for which no address is known.

@@ -21,7 +21,7 @@
 //! 6. [`slots`], [`observe`], `upkeep` and [`fetch_wal`]: replication slots; samples and health checks; caches and
 //!    statistics; the wrapper around `restore_command`.
 //! 7. [`jobs`]: bootstrap, clone, start, stop, promotion and rewind.
-//! 8. `tasks`, `driver` and `handle`: the dispatch of the HA loop's requests.
+//! 8. `tasks`, `driver` and `handle`: the dispatch of the HA loop's requests. `quiet` paces a standby without a leader.
 
 pub mod conf;
 pub mod connect;
@@ -36,6 +36,7 @@ pub(crate) mod upkeep;
 
 mod driver;
 mod handle;
+mod quiet;
 mod shared;
 mod tasks;
 

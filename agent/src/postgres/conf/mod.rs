@@ -10,6 +10,7 @@ pub mod hba;
 pub(crate) mod limited;
 mod own_archive;
 mod pinned;
+pub(crate) mod retry;
 pub mod settings;
 mod text;
 pub(crate) mod units;

@@ -64,7 +64,7 @@ pub fn text_of(value: &Value) -> Option<String> {
 /// The agent's default for how soon a standby reconnects. With PostgreSQL's five seconds,
 /// synchronous commits would wait that long after a restart of the primary. A primary keeps
 /// PostgreSQL's default, which also paces its logical subscriptions.
-const RECONNECT: (&str, &str) = ("wal_retrieve_retry_interval", "250ms");
+pub(super) const RECONNECT: (&str, &str) = ("wal_retrieve_retry_interval", "250ms");
 
 fn is_protected(name: &str) -> bool {
     CONTROLLED.iter().any(|(controlled, _)| *controlled == name)

@@ -98,6 +98,8 @@ pub(crate) struct Shared {
     pub led: watch::Sender<Option<Timeline>>,
     /// See [`proto::core::Standing::archive_off`].
     pub archive_off: AtomicBool,
+    /// Whether etcd had no leader key when it was last read.
+    pub leaderless: watch::Sender<bool>,
     /// The `recovery_target_timeline` of the running server; `None` means `latest`.
     pub course: watch::Sender<Option<Timeline>>,
     /// The WAL senders of the last sample, and whether each serves a member.

@@ -12,6 +12,7 @@ mod owner;
 mod position;
 mod progress;
 mod promotion;
+mod quiet;
 mod reinit;
 mod reloads;
 mod requests;
