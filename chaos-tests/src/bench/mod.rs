@@ -8,6 +8,7 @@ mod gaps;
 mod large;
 mod maintenance;
 mod procedures;
+mod reinit;
 pub mod sites;
 
 use crate::builder::Builder;
@@ -30,6 +31,8 @@ pub enum Part {
     Features,
     /// The commands that need backups, on the same two clusters.
     BackupCommands,
+    /// `reinit` of 740 MB of ordinary and of random data, at 1 Gbit/s and without a limit, and commits meanwhile. Needs root.
+    Reinit,
     /// Errors and pauses of pgbench behind PgBouncer: switchovers, and one `gardenctl roll` for every ten of them.
     Maintenance,
     /// Write gaps of a large, busy database on cloud disks, and of the same steps without an agent. Needs root, cgroup v1 and 25 GB.
@@ -116,6 +119,7 @@ pub async fn run(builder: Builder, parts: &[Part], rounds: usize, shrink: u64) -
             Part::LargeSites => large::procedures::swap(builder, shrink, figures).await?,
             Part::Features => features::measure(builder, rounds, figures).await?,
             Part::BackupCommands => features::with_backups(builder, rounds, figures).await?,
+            Part::Reinit => reinit::measure(&cluster.await?, rounds, shrink, figures).await?,
             Part::Costs => costs::measure(&cluster.await?, figures).await?,
             Part::Upgrade => procedures::upgrade(builder, rounds, figures).await?,
             Part::Restore => procedures::restore(builder, rounds, figures).await?,
@@ -132,6 +136,10 @@ async fn start(builder: Builder, part: Part, progress: Progress) -> Result<Clust
             Part::Asynchronous | Part::Costs => Value::Bool(false),
             _ => json!("quorum"),
         };
+        if part == Part::Reinit {
+            // Patroni would otherwise wait for a spread checkpoint.
+            settings.local = json!({"postgresql": {"basebackup": {"checkpoint": "fast"}}});
+        }
         if part == Part::Costs {
             // Autovacuum's transactions would be counted as the agent's.
             settings.local = json!({"postgresql": {"parameters": {"autovacuum": "off"}}});

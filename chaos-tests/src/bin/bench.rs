@@ -33,7 +33,7 @@ struct Args {
     )]
     parts: Vec<Part>,
     /// Divides the size, the load and the disk speed of the part `large`, which leaves its times about the same, and the
-    /// sizes of the part `backups`.
+    /// sizes of the parts `backups` and `reinit`.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=16))]
     shrink: u64,
     /// Directory of the PostgreSQL binaries.
@@ -64,6 +64,9 @@ fn run(args: &Args) -> Result<()> {
     }
     if args.parts.iter().any(|part| part.is_large()) {
         chaos_tests::disks::enter()?;
+    }
+    if args.parts.contains(&Part::Reinit) {
+        chaos_tests::netns::Network::enter()?;
     }
     let runtime = chaos_tests::runtime()?;
     let builder = |binaries: Binaries| {

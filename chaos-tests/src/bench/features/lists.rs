@@ -1,7 +1,7 @@
 //! The commands and requests that are timed.
 //!
-//! `STANDBY` stands for a synchronous standby's name, `LEADER` for the leader's, `NEW` for a new number, `LATER` for a time
-//! that is far off, and `CONFIG` for a member's configuration file.
+//! `STANDBY` stands for a synchronous standby's name, `LEADER` for the leader's, `NEW` for a number that is new in each
+//! list, `LATER` for a time that is far off, and `CONFIG` for a member's configuration file.
 
 /// Features that both programs have, and those of garden-agent alone.
 pub(super) struct Features {
@@ -39,9 +39,11 @@ pub(super) const REQUESTS: Features = Features {
         "GET /garden/archive",
         "GET /garden/archiver",
         "GET /garden/copy",
+        "GET /garden/host",
         "GET /garden/journal",
         "GET /garden/logins",
         "GET /garden/lost",
+        "GET /garden/notify",
         "GET /garden/profile",
         "GET /garden/records",
         "GET /garden/restart",
@@ -49,6 +51,11 @@ pub(super) const REQUESTS: Features = Features {
         "GET /garden/ui",
         "GET /openapi.json",
         "POST /garden/checkpoint",
+        r#"POST /garden/leave {"member":"STANDBY"}"#,
+        "POST /garden/notify",
+        "POST /wakeup",
+        "DELETE /garden/diagnosis",
+        "DELETE /garden/reserve",
     ],
 };
 
@@ -63,6 +70,9 @@ pub(super) const CHANGING_REQUESTS: [&str; 4] = [
     r#"POST /switchover {"leader":"LEADER","candidate":"STANDBY"}"#,
     "POST /restart {}",
 ];
+
+/// The last request, because its work continues after the response. Patroni lacks it.
+pub(super) const SCAN: &str = "POST /garden/scan";
 
 /// Arguments of `gardenctl` or `patronictl`.
 pub(super) const COMMANDS: Features = Features {
@@ -92,8 +102,12 @@ pub(super) const COMMANDS: Features = Features {
         "monitoring",
         "roll --force",
         "init a=192.0.2.1,b=192.0.2.2,c=192.0.2.3 --backup none --dir init-NEW",
+        "rotate begin init-NEW a=192.0.2.1,b=192.0.2.2,c=192.0.2.3 --passwords --authority",
         "make-certs certs-NEW a=127.0.0.1,b=127.0.0.2,c=127.0.0.3",
         "completion bash",
+        "man man-NEW",
+        "notify-test",
+        "release-reserve --force",
     ],
 };
 

@@ -29,7 +29,10 @@ const SIZES: [(usize, &str); 2] = [(1, "usual"), (10, "tenfold")];
 pub(super) async fn measure(builder: Builder, rounds: usize, figures: &mut Figures) -> Result<()> {
     let first = figures.rows.len();
     for (factor, size) in SIZES {
-        let builder = builder.clone().configure(|it| it.dynamic = config(factor));
+        let builder = builder.clone().configure(|it| {
+            it.dynamic = config(factor);
+            it.local = json!({"garden": {"notify": {"command": "true"}}});
+        });
         let cluster = super::start(builder.without_backups(), Part::Features, figures.progress);
         let cluster = cluster.await?;
         fill(&cluster, factor).await?;
@@ -38,6 +41,9 @@ pub(super) async fn measure(builder: Builder, rounds: usize, figures: &mut Figur
         }
         note_memory(&cluster, "an agent's peak", size, figures)?;
         let mut watch = Stopwatch::settled(&cluster, size, figures).await?;
+        if !cluster.binaries().is_patroni() {
+            watch.request(lists::SCAN).await?;
+        }
         watch.ctl("remove garden", "garden\nYes I am aware\nLEADER\n")?;
     }
     note_growth(figures, first);

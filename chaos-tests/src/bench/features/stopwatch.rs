@@ -20,6 +20,7 @@ pub(super) struct Stopwatch<'a> {
     cluster: &'a Cluster,
     size: &'a str,
     figures: &'a mut Figures,
+    new: u32,
     pub(super) leader: &'a Member,
     /// A synchronous one, because Patroni refuses other candidates.
     pub(super) standby: &'a Member,
@@ -43,6 +44,7 @@ impl<'a> Stopwatch<'a> {
             cluster,
             size,
             figures,
+            new: fastrand::u32(..),
             leader,
             standby: standby.context("no member is in /sync")?,
         })
@@ -55,7 +57,7 @@ impl<'a> Stopwatch<'a> {
     fn filled(&self, line: &str) -> String {
         line.replace("STANDBY", &self.standby.name)
             .replace("LEADER", &self.leader.name)
-            .replace("NEW", &fastrand::u32(..).to_string())
+            .replace("NEW", &self.new.to_string())
             .replace("LATER", "2099-01-01T03:00:00+00:00")
             .replace("CONFIG", &self.leader.config.to_string_lossy())
     }
