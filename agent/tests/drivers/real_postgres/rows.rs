@@ -1,5 +1,5 @@
-//! Behaviour that we have in common with Patroni (`docs/internals/ha-behaviour.md`), as far as one driver and a
-//! real PostgreSQL can show it: copies, custom bootstraps, the archive before a rewind, and stops with a time limit.
+//! Behaviour that we have in common with Patroni, as far as one driver and a real PostgreSQL can show it:
+//! copies, custom bootstraps, the archive before a rewind, and stops with a time limit.
 
 use crate::postgres::{
     Node, TIMEOUT, as_postgres, as_postgres_on_a_mount, clone_of, primary, sql_of,

@@ -1,5 +1,5 @@
-//! Tests for `docs/internals/ha-behaviour.md` that need a real cluster. Each test checks many of the cases in that
-//! page's tables, because a cluster takes ten seconds to start.
+//! Behaviour that we have in common with Patroni, and some differences (`docs/internals/ha-behaviour.md`), on a real
+//! cluster. Each test checks many cases, because a cluster takes ten seconds to start.
 
 mod divergence_rows;
 mod operation_rows;
