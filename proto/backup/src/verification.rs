@@ -32,7 +32,8 @@ pub fn cost(survey: &Survey, label: &str) -> u64 {
     let all = &survey.catalog.backups;
     let needs = all.iter().find(|it| it.label == label).map(|it| &it.needs);
     let is_part = |it: &&Backup| it.label == label || needs.is_some_and(|n| n.contains(&it.label));
-    all.iter().filter(is_part).map(|it| it.stored).sum()
+    let stored = all.iter().filter(is_part).map(|it| it.stored);
+    stored.fold(0, u64::saturating_add)
 }
 
 /// The bytes of all backups and of the WAL.
@@ -134,6 +135,10 @@ mod tests {
         };
         survey.logbook.verification = Some(overdrawn);
         assert_eq!(scope(&survey, 10, 40, None), Scope::Share(Vec::new(), 20));
+
+        survey.catalog.backups[0].stored = u64::MAX;
+        survey.catalog.backups[1].needs = vec!["1F".into()];
+        assert_eq!(cost(&survey, "2F"), u64::MAX);
     }
 
     #[test]

@@ -82,9 +82,9 @@ impl Repository {
         (urgent, data_dir): (Option<&str>, &Path),
         cancel: &CancellationToken,
     ) -> Result<Outcome> {
-        let mut wal_bytes = 0;
-        self.segments(&mut |segment| wal_bytes += segment.bytes, cancel)
-            .await?;
+        let mut wal_bytes = 0_u64;
+        let mut count = |segment: Segment| wal_bytes = wal_bytes.saturating_add(segment.bytes);
+        self.segments(&mut count, cancel).await?;
         let last = survey.logbook.verification.clone().unwrap_or_default();
         let share = verification::share(survey, LEAST_SHARE);
         let scope = verification::scope(survey, wal_bytes, share, urgent);
@@ -106,11 +106,11 @@ impl Repository {
                     if !report.backups.contains_key(label) {
                         self.read_backups(Some(label), &mut report, cancel).await?;
                     }
-                    spent += match report.backups.len() - known {
+                    spent = spent.saturating_add(match report.backups.len() - known {
                         0 => 0,
                         1 => verification::cost(survey, label),
                         _ => verification::total(survey, wal_bytes),
-                    };
+                    });
                 }
             }
         }
@@ -128,7 +128,7 @@ impl Repository {
         let is_whole = scope == Scope::Whole;
         Ok(Outcome {
             verification: Verification {
-                number: last.number + 1,
+                number: last.number.saturating_add(1),
                 is_whole,
                 cursor: wal.cursor.filter(|_| wal.has_more && !is_whole),
                 overdrawn: if is_whole {
