@@ -3,6 +3,7 @@
 #![doc(hidden)]
 #![allow(missing_docs, reason = "the functions behind these are documented")]
 
+use crate::backup::repository;
 use crate::postgres::conf::{self, guc};
 use crate::postgres::connect::ConninfoKind;
 use crate::postgres::connect::target;
@@ -14,10 +15,9 @@ use crate::rest::access::Network;
 use garden_client::http::HttpResponse;
 use garden_client::postgres::replication_mode;
 use garden_config::generate::dsn;
+use garden_config::secret::Secret;
 use garden_config::{AgentConfig, LogConfig};
-use garden_ctl::moment;
 use garden_guardian::proc::Process;
-use garden_report::rest::stamp::Stamp;
 use proto::core::seen::{PeerStatus, Upstream};
 use proto::wal::Lsn;
 use std::collections::BTreeMap;
@@ -133,6 +133,17 @@ pub fn last_change(text: &str) -> Option<(usize, String)> {
     Some((change.steps.len(), garden_ctl::timeline::told(&change)))
 }
 
-pub fn moment_at_the_console(text: &str) -> Option<Stamp> {
-    moment::parse(text, &jiff::tz::TimeZone::UTC).ok()
+/// The path and the size in one entry of `pgbackrest repo-ls --output=json`.
+pub fn listed_file(entry: &str) -> Option<(String, u64)> {
+    repository::listed(entry).map(|(path, file)| (path, file.size))
+}
+
+/// The bytes and the percentage in a line of pgBackRest's log.
+pub fn copied(line: &str) -> Option<(f64, f64)> {
+    repository::measured(line)
+}
+
+/// What the agent reports of an error of pgBackRest.
+pub fn failure(said: &str, secret: &str) -> String {
+    repository::explain(said, &[Secret::new(secret)])
 }

@@ -43,7 +43,7 @@ mod sites;
 
 pub use output::{console, moment};
 pub use reports::timeline;
-pub use setup::{outdated_units, secrets_in_use};
+pub use setup::{Bundle, outdated_units, secrets_in_use};
 
 /// The checks of `doctor`, as an agent runs them.
 pub mod unattended {

@@ -16,6 +16,9 @@ const INTERVALS: [(&str, u16); 4] = [
     ("monthly", 30 * 24),
 ];
 
+/// An error quotes at most this many characters.
+const QUOTED_MAX: usize = 80;
+
 /// A schedule in UTC.
 ///
 /// | text | due |
@@ -146,7 +149,7 @@ impl FromStr for Schedule {
     fn from_str(text: &str) -> Result<Self, BadSchedule> {
         parse_rule(&text.to_ascii_lowercase())
             .map(Self)
-            .ok_or_else(|| BadSchedule(text.to_owned()))
+            .ok_or_else(|| BadSchedule(text.chars().take(QUOTED_MAX).collect()))
     }
 }
 

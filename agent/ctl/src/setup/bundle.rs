@@ -67,7 +67,12 @@ pub enum Etcd {
 impl Bundle {
     /// Reads and checks a bundle. An error never quotes the file.
     pub fn read(path: &Path) -> CtlResult<Self> {
-        let document: Value = serde_json::from_str(&files::read(path)?).unwrap_or_default();
+        Self::parse(&files::read(path)?, path)
+    }
+
+    /// [`Self::read`] for the content of the file at `path`.
+    pub fn parse(text: &str, path: &Path) -> CtlResult<Self> {
+        let document: Value = serde_json::from_str(text).unwrap_or_default();
         let format = document.get("garden_bundle").and_then(Value::as_u64);
         if format.is_some_and(|format| format > u64::from(RESTORE_FORMAT)) {
             return says(
@@ -88,7 +93,10 @@ impl Bundle {
     fn is_sound(&self) -> bool {
         let has_all_certs = self.certs.len() == FILES.len()
             && FILES.iter().all(|file| self.certs.contains_key(*file));
-        names::new_hosts(&self.host.to_string()).is_ok()
+        // The reader of lists alone would accept blanks and commas around the name and the address.
+        names::is_plain(&self.host.name)
+            && names::ip(&self.host).is_some()
+            && names::new_hosts(&self.host.to_string()).is_ok()
             && self.config.get("postgresql").is_some_and(Value::is_object)
             && names::is_plain(self.scope())
             && (has_all_certs || self.certs.is_empty())

@@ -33,6 +33,7 @@ mod roster;
 mod rotate;
 mod survey;
 
+pub use bundle::Bundle;
 pub use check_kept::check_kept;
 pub use follow::follow_cluster;
 pub use in_use::secrets_in_use;

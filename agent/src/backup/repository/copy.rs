@@ -20,7 +20,7 @@ pub struct Progress {
 }
 
 /// The size and the percentage in a line such as `backup file /a (bundle 2/184, 8KB, 99.92%) checksum 85`.
-fn measured(line: &str) -> Option<(f64, f64)> {
+pub(crate) fn measured(line: &str) -> Option<(f64, f64)> {
     let mut figures = line.rsplit_once("%)")?.0.rsplit(['(', ' ']);
     let percent: f64 = figures.next()?.parse().ok()?;
     let size = figures.next()?.strip_suffix("B,")?;

@@ -51,7 +51,7 @@ const LINE: usize = 300;
 /// The most lines that are quoted, beside one hint.
 const LINES: usize = 4;
 
-pub(super) fn explain(said: &str, secrets: &[Secret]) -> String {
+pub(crate) fn explain(said: &str, secrets: &[Secret]) -> String {
     // OpenSSL reports problems with certificates as a `CryptoError`, too.
     let is_about_tls = said.contains("certificate") || said.contains("TLS");
     if !is_about_tls && UNDECRYPTED.iter().any(|sign| said.contains(sign)) {

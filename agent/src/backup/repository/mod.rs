@@ -26,6 +26,9 @@ mod survey;
 mod verify;
 
 pub use copy::Progress;
+pub(crate) use copy::measured;
+pub(crate) use failure::explain;
+pub(crate) use read::listed;
 pub use restore::{Destination, Unreadable};
 pub use settings::{ARCHIVE_TIMEOUT, is_gate, supply};
 

@@ -66,14 +66,14 @@ pub(super) async fn own_file<T: DeserializeOwned>(
 /// An entry in the output of `repo-ls`. A directory has neither value.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct File {
+pub(crate) struct File {
     /// Seconds since 1970.
     time: i64,
     pub size: u64,
 }
 
 /// Reads `,"PATH":{"type":"file","size":1,"time":2}`.
-fn listed(piece: &str) -> Option<(String, File)> {
+pub(crate) fn listed(piece: &str) -> Option<(String, File)> {
     let object = format!("{{{}}}", piece.get(1..)?);
     let mut entry: BTreeMap<String, File> = serde_json::from_str(&object).ok()?;
     entry.pop_first()

@@ -19,14 +19,15 @@ fn run(targets: &[engine::Target], corpus: &str) {
     engine::run_all(targets, &corpus, &plan);
 }
 
-/// Records in etcd, requests, messages between agent and guardian, history files, lists of standbys, times and sizes.
+/// Records in etcd, requests, messages between agent and guardian, history files, lists of standbys, times and sizes,
+/// schedules, and the records and catalogs of backups.
 #[test]
 fn no_reader_of_proto_fails_on_damaged_input() {
     run(&proto_targets::TARGETS, "../proto/tests/corpus");
 }
 
 /// YAML, environment variables, output and files of PostgreSQL, `/proc`, connection strings, responses of members,
-/// journals, certificates and HTTP requests.
+/// journals, certificates, bundles, pgBackRest's listings and errors, and HTTP requests.
 #[test]
 fn no_reader_of_the_agent_fails_on_damaged_input() {
     run(&agent_targets::TARGETS, "tests/corpus");

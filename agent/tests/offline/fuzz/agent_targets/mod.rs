@@ -1,7 +1,9 @@
 //! The table of the agent's fuzzed parsers. Each has its examples in a directory of the same name in `tests/corpus`.
 
+mod backrest;
 mod config;
 mod members;
+mod operators;
 mod postgres;
 mod wire;
 
@@ -39,7 +41,7 @@ const fn all(
 }
 
 #[rustfmt::skip]
-pub const TARGETS: [Target; 25] = [
+pub const TARGETS: [Target; 30] = [
     both("yaml", config::yaml, config::YAML_WORDS, 30),
     both("config_file", config::file, config::FILE_WORDS, 6),
     both("config_dynamic", config::dynamic, config::DYNAMIC_WORDS, 6),
@@ -64,6 +66,11 @@ pub const TARGETS: [Target; 25] = [
     both("journal", members::journal, members::RULES, 30),
     both("certificate", members::certificate, &[], 40),
     both("allowlist", members::allowlist, &["/255.255.0.0", "::/0"], 30),
+    both("bundle", operators::bundle, &["\"if_needed\"", "\"elsewhere\"", "../", "fd00::1"], 10),
+    both("typed_time", operators::time, &["ago", "in ", "tomorrow", "CEST", "Asia/Tokyo", "pm", "@", "9999-12-31"], 40),
+    both("backrest_listing", backrest::listing, &["000000FF", "FFFFFFFF", ".tmp", ".partial"], 20),
+    both("backrest_progress", backrest::progress, &["TB,", "inf"], 20),
+    all("backrest_error", backrest::error, &[backrest::SECRET, "HINT: ", "FATAL: ", "*** ", "query '", "': "], 20),
     both("request", wire::request, wire::WORDS, 1),
 ];
 

@@ -1,10 +1,12 @@
 //! The table of the fuzzed parsers of `proto`. Each has its examples in a directory of the same name in `tests/corpus`.
 
+mod backups;
 mod dcs;
 mod decision;
 mod requests;
 mod selftest;
 mod texts;
+mod typed;
 
 use crate::fuzz::engine::{Answers, Seen, Target};
 use serde::Serialize;
@@ -37,7 +39,7 @@ const fn all(name: &'static str, read: fn(&[u8]) -> Seen, weight: u64) -> Target
 }
 
 #[rustfmt::skip]
-pub const TARGETS: [Target; 27] = [
+pub const TARGETS: [Target; 37] = [
     both("dcs_member", dcs::member, dcs::MEMBER_WORDS, 30),
     both("dcs_initialize", dcs::initialize, &[], 20),
     both("dcs_config", dcs::config, dcs::CONFIG_WORDS, 60),
@@ -65,6 +67,16 @@ pub const TARGETS: [Target; 27] = [
     all("query", requests::query, 30),
     both("restart_body", requests::restart, requests::WORDS, 30),
     both("handover_body", requests::handover, requests::WORDS, 30),
+    both("typed_duration", typed::duration, &["w", "weeks", "M", "ms", "9e15", ".5"], 40),
+    both("typed_size", typed::size, &["KiB", "tb", "B", "9e18", ".5"], 40),
+    all("typed_list", typed::list, 20),
+    both("schedule", backups::schedule, &["hourly", "monthly", "31", "sun-mon", "Wednes.", "utc", "23:59"], 40),
+    both("repository_record", backups::owner, &[], 30),
+    both("repository_logbook", backups::logbook, &[], 30),
+    both("dcs_backup", backups::record, &[], 30),
+    both("dcs_backup_token", backups::claim, &["\"keeps_wal\":true,"], 20),
+    both("backrest_info", backups::info, &["\"incr\"", "\"tablespace\":[{\"oid\":1}],"], 30),
+    both("backrest_verify", backups::verify, &["in-progress"], 20),
 ];
 
 /// Decodes bytes as the product does for etcd values and program output.
