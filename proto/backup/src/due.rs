@@ -31,18 +31,25 @@ pub struct Schedules {
 
 impl Schedules {
     /// When the next backup is due, and its kind if it begins at `now`. One that the schedules did not foresee has
-    /// been due `since` then.
+    /// been due `since` then. None has been due since before `content_at`, when the repository was last seen to need
+    /// none, even if the schedule now counts from an earlier backup because the newest was deleted.
     pub fn due(
         self,
         coverage: &Coverage,
         since: WallTime,
+        content_at: Option<WallTime>,
         now: WallTime,
     ) -> Option<(WallTime, Kind)> {
         let since = since.min(now);
         let (at, kind) = self.next(coverage.last, since, now)?;
         Some(match coverage.is_interrupted && at > now {
             true => (since, Kind::Incremental),
-            false => (at, kind),
+            false => (
+                content_at
+                    .filter(|it| *it <= now)
+                    .map_or(at, |it| it.max(at)),
+                kind,
+            ),
         })
     }
 
@@ -135,6 +142,31 @@ mod tests {
         ] {
             let next = usual.next(Some((at("03 02:00"), at(newest))), WallTime(0), at(now));
             assert_eq!(next, Some((at(due), kind)), "{newest} {now}");
+        }
+    }
+
+    #[test]
+    fn a_deleted_backup_makes_none_due_in_the_past() {
+        let usual = Schedules {
+            full: Schedule::FULL,
+            incremental: Schedule::INCREMENTAL,
+        };
+        let mut coverage = Coverage::default();
+        coverage.last = Some((at("03 02:00"), at("03 02:00")));
+        for (content_at, due) in [
+            (Some("07 08:59"), "07 08:59"),
+            (Some("04 01:59"), "04 02:00"),
+            (None, "04 02:00"),
+            // A clock that was ahead does not hide a missed backup.
+            (Some("20 00:00"), "04 02:00"),
+        ] {
+            let next = usual.due(
+                &coverage,
+                at("06 00:00"),
+                content_at.map(at),
+                at("07 09:00"),
+            );
+            assert_eq!(next, Some((at(due), Kind::Incremental)), "{content_at:?}");
         }
     }
 

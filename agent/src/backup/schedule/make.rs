@@ -30,6 +30,8 @@ pub(super) struct Maker {
     made: Option<WallTime>,
     /// When it was last true that no backup was due.
     content_at: WallTime,
+    /// When a listing has last shown that. Without a listing no backup is due either, although one may be missing.
+    covered_at: Option<WallTime>,
     /// That success is reported only together with a listing that has the backup.
     pub awaits_listing: bool,
 }
@@ -104,6 +106,7 @@ impl Service {
         schedules.due(
             coverage,
             server.since.max(self.maker.content_at),
+            self.maker.covered_at,
             clock::wall(),
         )
     }
@@ -190,6 +193,7 @@ impl Service {
         let due = self.next_backup().filter(|(at, _)| *at <= clock::wall());
         if due.is_none() {
             self.maker.content_at = clock::wall();
+            self.maker.covered_at = self.coverage.as_ref().map(|_| clock::wall());
             self.maker.retry_now();
         }
         let has_base = self.coverage.as_ref().is_some_and(|c| c.last.is_some());

@@ -152,7 +152,7 @@ impl World {
             let proves = upkeep.prover() == Prover::Verification;
             let verification = upkeep.verification(now);
             let backup = SCHEDULES
-                .due(&view.coverage, now, now)
+                .due(&view.coverage, now, None, now)
                 .filter(|(at, _)| *at <= now && !has_failed);
             let may_expire = has_backed_up || !self.has(Former::ExpiresOnlyAfterABackup);
             if self.is_interrupted() {
