@@ -6,7 +6,7 @@ use crate::access::progress::Progress;
 use crate::access::session::{QUESTION_LIMIT, REQUEST_LIMIT, Session};
 use crate::error::{CtlResult, chain, says};
 use crate::say;
-use garden_backup::State;
+use garden_backup::{State, Work};
 use garden_report::findings::{self, Finding, Reply, Topic};
 use hyper::Method;
 use proto::dcs::MemberRecord;
@@ -188,10 +188,11 @@ impl Watch<'_> {
         }
     }
 
-    /// Shows the progress until the state of whichever member leads has a `result`.
+    /// Shows the progress until the state of whichever member leads has a `result`. The progress of `unrelated` work is not shown.
     pub async fn follow<T>(
         self,
         what: &str,
+        unrelated: Option<Work>,
         result: impl Fn(&State) -> Option<T>,
     ) -> CtlResult<(Leader, T)> {
         let (progress, began) = (Progress::start(what.to_owned()), Instant::now());
@@ -200,10 +201,14 @@ impl Watch<'_> {
             let found = self.look("backup", QUESTION_LIMIT).await;
             progress.clear();
             let activity = match found? {
-                Ok(leader) => {
+                Ok(mut leader) => {
                     if let Some(result) = result(&leader.state) {
                         return Ok((leader, result));
                     }
+                    leader
+                        .state
+                        .running
+                        .take_if(|it| Some(it.what) == unrelated);
                     match (
                         &leader.state.running,
                         findings::obstacle(&leader.name, &leader.state),

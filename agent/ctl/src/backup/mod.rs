@@ -16,7 +16,7 @@ use crate::error::{CtlResult, declined, says};
 use crate::output::console::{AFTER_INTERRUPT, confirm};
 use crate::{prose, say};
 use garden_backup::state::{Accepted, BackupRequest, TrialRequest};
-use garden_backup::{Access, Kind, State};
+use garden_backup::{Access, Kind, State, Work};
 use garden_report::findings::{self, Finding, Topic};
 use garden_report::rest::progress::time;
 use leader::{Leader, Watch, refuse};
@@ -48,7 +48,7 @@ async fn now(watch: Watch<'_>, kind: Option<Kind>) -> CtlResult<()> {
     needs_repository(&leader.state)?;
     let id = request(watch, "backup", json!(BackupRequest { kind })).await?;
     let has_ended = |state: &State| state.last_backup_attempt.clone().filter(|one| one.id >= id);
-    let (leader, attempt) = watch.follow("backup", has_ended).await?;
+    let (leader, attempt) = watch.follow("backup", Some(Work::Trial), has_ended).await?;
     if let Some(error) = attempt.error {
         let advice = findings::after_failure(&leader.state);
         return says(format!("the backup has failed: {error}"), advice);
@@ -90,7 +90,7 @@ async fn verify(watch: Watch<'_>, member: Option<String>) -> CtlResult<()> {
         let trial = trial.filter(|it| it.error.is_some() || !state.verification_is_due);
         trial.map(Ok).or_else(|| error?.error.clone().map(Err))
     };
-    let (Leader { state, .. }, ended) = watch.follow("trial restore", has_ended).await?;
+    let (Leader { state, .. }, ended) = watch.follow("trial restore", None, has_ended).await?;
     let trial = ended.or_else(|error| {
         let text = format!("there is no backup to restore, because it has failed: {error}");
         says(text, findings::after_failure(&state))
@@ -141,7 +141,7 @@ async fn take_over(watch: Watch<'_>, is_forced: bool) -> CtlResult<()> {
     watch.post("backup/take-over", None).await?;
     let writes =
         |state: &State| (state.access == Access::Writes && state.error.is_none()).then_some(());
-    let (leader, ()) = watch.follow("take-over", writes).await?;
+    let (leader, ()) = watch.follow("take-over", None, writes).await?;
     say!("This cluster now writes to {repository}.");
     match findings::obstacle(&leader.name, &leader.state) {
         Some(restart) if restart.topic == Topic::Restart => {

@@ -175,3 +175,26 @@ fn a_leader_that_doubts_its_role_for_a_moment_is_asked_again() {
         reports(&stage, "gd-a", &json!({}));
     });
 }
+
+#[test]
+fn a_backup_does_not_show_the_progress_of_a_trial() {
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let stage = runtime.block_on(accepting());
+    let trial = json!({"id": 6, "what": "trial", "member": "gd-b", "since": 1, "activity": "checking the copy", "done_bytes": 0});
+    reports(&stage, "gd-a", &json!({"running": trial}));
+    std::thread::scope(|scope| {
+        let command = scope.spawn(|| ends(&stage, "backup now", "", 1, "has failed: at last"));
+        let mut asked = Vec::new();
+        // The second question after the request shows that the command has seen the trial.
+        let since_request =
+            |asked: &[String]| asked.iter().skip_while(|one| !one.contains("POST")).count();
+        while !command.is_finished() && since_request(&asked) < 3 {
+            asked.extend(stage.agents.asked());
+            std::thread::sleep(std::time::Duration::from_millis(20));
+        }
+        let attempt = json!({"id": 7, "at": 1, "error": "at last"});
+        reports(&stage, "gd-a", &json!({"last_backup_attempt": attempt}));
+        let outcome = command.join().expect("the command has ended");
+        assert!(!outcome.stdout.contains("checking the copy"), "{outcome:?}");
+    });
+}
