@@ -5,6 +5,7 @@ use super::notes::{Concern, Notes};
 use garden_backup::State;
 use garden_report::diagnosis::Check;
 use garden_report::findings::{self, Reply, Topic};
+use garden_report::text::utc;
 
 /// The leader's state of the backups.
 pub fn of_leader<'p>(patient: &'p Patient<'_>) -> Option<&'p State> {
@@ -29,6 +30,10 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
         notes.add(CHECK, Concern::Unchecked, text);
         return;
     }
-    let summary = state.map(findings::summary).unwrap_or_default();
+    let mut summary = state.map(findings::summary).unwrap_or_default();
+    if let Some(running) = state.and_then(|state| state.running.as_ref()) {
+        let (member, since, activity) = (&running.member, utc(running.since), &running.activity);
+        summary.push_str(&format!("; running on {member} since {since}: {activity}"));
+    }
     notes.else_pass(CHECK, patient.backup_states(), summary);
 }

@@ -420,7 +420,14 @@ fn lack(state: &State, now: WallTime) -> Option<Finding> {
             return Some(Finding::new(Topic::Old, fact, action));
         }
     }
+    // A requested trial is never overdue by its schedule.
+    let running = state.running.as_ref().filter(|one| one.what == Work::Trial);
+    let stuck = running.filter(|one| one.since.millis_until(now) > DURATION_MS);
     let fact = match state.last_proved {
+        _ if let Some(one) = stuck => {
+            let (member, since, activity) = (&one.member, utc(one.since), &one.activity);
+            format!("a trial restore has been running on {member} since {since}: {activity}")
+        }
         None => String::from("no trial restore has proved the backups yet"),
         Some(at) if is_overdue(Work::Trial, state.next_trial, at, UNSCHEDULED_MS.1) => {
             format!(
@@ -430,11 +437,11 @@ fn lack(state: &State, now: WallTime) -> Option<Finding> {
         }
         Some(_) => return None,
     };
-    Some(Finding::new(
-        Topic::Unproved,
-        fact,
-        "Run `gardenctl backup verify`",
-    ))
+    let action = match running {
+        Some(_) => "A trial is running: `gardenctl backup list` shows its progress",
+        None => "Run `gardenctl backup verify`",
+    };
+    Some(Finding::new(Topic::Unproved, fact, action))
 }
 
 /// What can be restored and when that was last proved, according to the leader; without a final full stop.

@@ -65,8 +65,11 @@ fn unchecked(changes: &Value) -> Value {
 #[test]
 fn the_owner_can_switch_off_missing_old_and_unproved_backups() {
     let running = json!({"id": 1, "what": "backup", "member": "a", "since": 1, "activity": "", "done_bytes": 0});
+    let trial = |hours| json!({"id": 1, "what": "trial", "member": "b", "since": ago(hours), "activity": "", "done_bytes": 0});
     for (changes, expected) in [
         (json!({}), ""),
+        (json!({"running": trial(2)}), ""),
+        (json!({"running": trial(25)}), "unproved"),
         (json!({"repository": null, "last_proved": null}), "missing"),
         (json!({"backups": [], "restorable": null}), "missing"),
         (json!({"abandoned": ["L"]}), "missing"),
