@@ -22,7 +22,7 @@ const RESTORE: &str = "restore ";
 /// The content of a bundle. It holds secrets, so it cannot be printed.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Bundle {
-    /// [`FORMAT`] or [`RESTORE_FORMAT`].
+    /// `FORMAT` or `RESTORE_FORMAT`.
     pub garden_bundle: u32,
     /// The host that it is for.
     pub host: Host,
