@@ -247,13 +247,15 @@ mod tests {
 
     #[test]
     fn the_directory_of_a_release_opens_whole() {
-        let dir =
-            Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/offline/stored/94ee1563/init");
-        let kept = Kept::read(&dir).expect("read");
-        let stored: Value =
-            serde_json::from_str(&files::read(dir.join(RECORD)).expect("read")).expect("JSON");
-        assert_eq!(serde_json::json!(kept.record), stored);
-        assert_eq!(kept.passwords.len(), Login::ALL.len());
-        kept.must_open_backups().expect("complete");
+        let release =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/offline/stored/94ee1563");
+        for dir in ["init", "init_s3"].map(|name| release.join(name)) {
+            let kept = Kept::read(&dir).expect("read");
+            let stored: Value =
+                serde_json::from_str(&files::read(dir.join(RECORD)).expect("read")).expect("JSON");
+            assert_eq!(serde_json::json!(kept.record), stored);
+            assert_eq!(kept.passwords.len(), Login::ALL.len());
+            kept.must_open_backups().expect("complete");
+        }
     }
 }

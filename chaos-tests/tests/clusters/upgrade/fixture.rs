@@ -7,7 +7,7 @@ use crate::lost;
 use anyhow::{Context, Result, bail, ensure};
 use chaos_tests::backups::{self, archive_all, backed_up, state_until};
 use chaos_tests::procedures::{restorable, shell, whole};
-use chaos_tests::steps::{REST, SETTLE_LIMIT};
+use chaos_tests::steps::{BOOTSTRAP_LIMIT, REST, SETTLE_LIMIT};
 use chaos_tests::template::SCOPE;
 use chaos_tests::{Cluster, Fault, cluster_test};
 use serde_json::{Value, json};
@@ -16,6 +16,11 @@ use std::fs;
 use std::path::Path;
 
 const KEYS: &str = "config failsafe history initialize leader members/node1 members/node2 record status sync timeline";
+
+const OPERATED_KEYS: &str =
+    "events/operations-0 events/seen events/settings-0 failover joined sync";
+
+const S3: &str = "s3://backups/garden --s3-endpoint localhost:9000 --s3-region eu-central-1 --s3-key-file FILE --s3-secret-file FILE";
 
 /// The agent's own files. Saved WAL has PostgreSQL's format.
 const FILES: &str = "find data data.garden -type f -regextype egrep \
@@ -29,13 +34,24 @@ fn the_released_version_has_a_fixture() {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
             .join("../agent/tests/offline/stored")
             .join(name.to_string().trim_start_matches("garden-agent-"));
-        if folder.exists() {
+        let mut stored = BTreeMap::new();
+        if !folder.exists() {
+            stored.extend(after_a_loss(&released).await?);
+            stored.extend(after_a_restore(&released).await?);
+            stored.extend(with_backups(&released).await?);
+            stored.extend(of_init(
+                &released,
+                "init",
+                "/mnt/backups --also db.example.org",
+            )?);
+            stored.extend(of_init(&released, "init_s3", S3)?);
+        }
+        if !folder.join("operated").exists() {
+            stored.extend(after_operations(&released).await?);
+        }
+        if stored.is_empty() {
             return Ok(());
         }
-        let mut stored = after_a_loss(&released).await?;
-        stored.extend(after_a_restore(&released).await?);
-        stored.extend(with_backups(&released).await?);
-        stored.extend(of_init(&released)?);
         for (name, text) in stored {
             let path = folder.join(name);
             fs::create_dir_all(path.parent().context("a directory")?)?;
@@ -123,19 +139,45 @@ async fn with_backups(released: &Path) -> Result<BTreeMap<String, String>> {
     Ok(stored.into_iter().map(named).collect())
 }
 
+/// The keys of a cluster with the default commits, after a switchover and a change of settings, and before a scheduled
+/// switchover.
+async fn after_operations(released: &Path) -> Result<BTreeMap<String, String>> {
+    let cluster = cluster_with(released, &[0, 1, 2])?.etcds(1).start().await?;
+    cluster.steady(REST, BOOTSTRAP_LIMIT).await?;
+    for words in [
+        "edit-config --force -s synchronous_mode=null -s synchronous_mode_strict=null",
+        "switchover --force",
+        "switchover --force --scheduled 2099-01-01T03:00",
+    ] {
+        super::released_ctl(&cluster, words).await?;
+        cluster.steady(REST, SETTLE_LIMIT).await?;
+    }
+    let mut stored = BTreeMap::new();
+    for key in OPERATED_KEYS.split(' ') {
+        let found = key_of(&cluster, key).await?;
+        let (name, text) = found.with_context(|| format!("there is no key {key}"))?;
+        stored.insert(format!("operated/{name}"), text);
+    }
+    Ok(stored)
+}
+
 /// The directory of `gardenctl init`, with its bundle. Its secrets protect nothing.
-fn of_init(released: &Path) -> Result<BTreeMap<String, String>> {
+fn of_init(released: &Path, folder: &str, backup: &str) -> Result<BTreeMap<String, String>> {
     let dir = std::env::temp_dir().join(format!("garden-init-{}", std::process::id()));
-    let words = "init node1=192.0.2.1 --backup /mnt/backups --also db.example.org --dir";
+    let key = dir.with_extension("key");
+    fs::write(&key, "example\n")?;
+    let backup = backup.replace("FILE", &key.display().to_string());
+    let words = format!("init node1=192.0.2.1 --backup {backup} --dir");
     let words = words.split(' ').chain(dir.to_str());
     let (status, printed) = execute(&released.join("gardenctl"), words)?;
     ensure!(status == 0, "{printed}");
     let mut stored = BTreeMap::new();
     for path in backups::files(&dir) {
-        let name = format!("init/{}", path.strip_prefix(&dir)?.display());
+        let name = format!("{folder}/{}", path.strip_prefix(&dir)?.display());
         stored.insert(name, fs::read_to_string(&path)?);
     }
     fs::remove_dir_all(dir)?;
+    fs::remove_file(key)?;
     Ok(stored)
 }
 
