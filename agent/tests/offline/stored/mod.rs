@@ -7,6 +7,7 @@ use garden_agent::postgres::pgdata::{FoundState, read_cluster, read_state};
 use garden_backup::ownership::{Claim, OwnerRecord};
 use garden_backup::record::Record;
 use garden_backup::{Catalog, Kind};
+use garden_report::events::Log;
 use garden_report::lost::Tail;
 use proto::archive::Ledger;
 use proto::dcs::{ClusterView, Entry, Snapshot};
@@ -173,6 +174,35 @@ fn what_each_release_knows_of_its_backups_opens_whole() {
                 }
             }
             _ => panic!("{place} has no reader"),
+        }
+    }
+}
+
+#[test]
+fn the_events_and_requests_of_each_release_open_whole() {
+    for keys in since_backups("operated/etcd") {
+        let (place, snapshot) = (keys.display().to_string(), snapshot(&keys));
+        let stored = |key: &str| document(&text(&keys.join(key)));
+        let view = ClusterView::read(&snapshot);
+        assert!(view.garbled.is_empty(), "{place}: {:?}", view.garbled);
+        let joined = &view.joined.as_ref().expect("/joined").members;
+        assert_kept(&place, &stored("joined"), &json!(joined));
+        let standbys = &view.sync.standbys;
+        assert_eq!(
+            stored("sync")["sync_standby"],
+            standbys.join(","),
+            "{place}"
+        );
+        let request = view.failover.as_ref().expect("/failover");
+        assert_eq!(
+            stored("failover")["leader"],
+            json!(request.leader),
+            "{place}"
+        );
+        let events = Log::read(&snapshot).texts();
+        assert_eq!(events.len(), files(&keys.join("events")).len(), "{place}");
+        for (key, read) in events {
+            assert_kept(&place, &stored(&key.to_string()), &document(&read));
         }
     }
 }
