@@ -53,7 +53,6 @@ pub(super) struct Door {
     pub(super) router: Router,
     pub(super) connections: Arc<Connections>,
     pub(super) tls: watch::Receiver<Option<Arc<ServerConfig>>>,
-    pub(super) stop: CancellationToken,
     pub(super) kill: CancellationToken,
     pub(super) tasks: TaskTracker,
 }
@@ -180,7 +179,7 @@ async fn connection(door: Door, stream: TcpStream, address: SocketAddr, place: P
     let handshake = TlsAcceptor::from(config).accept(stream);
     let stream = tokio::select! {
         () = place.slot.close.cancelled() => return,
-        () = door.stop.cancelled() => return,
+        () = door.shared.stop.cancelled() => return,
         done = tokio::time::timeout(HANDSHAKE_LIMIT, handshake) => match done {
             Ok(Ok(stream)) => stream,
             Ok(Err(err)) => return tracing::debug!("REST: TLS handshake with {address}: {err}"),
@@ -228,7 +227,7 @@ where
             }
             () = slot.close.cancelled() => return,
             () = door.kill.cancelled() => return,
-            () = door.stop.cancelled(), if !stopping => {
+            () = door.shared.stop.cancelled(), if !stopping => {
                 stopping = true;
                 connection.as_mut().graceful_shutdown();
             }

@@ -89,7 +89,7 @@ pub async fn serve(state: RestState) -> Result<RestHandle, RestError> {
     ));
     shared.certificate_end.send_replace(certificate_end);
     let (stop, kill, tasks) = (
-        CancellationToken::new(),
+        shared.stop.clone(),
         CancellationToken::new(),
         TaskTracker::new(),
     );
@@ -98,7 +98,6 @@ pub async fn serve(state: RestState) -> Result<RestHandle, RestError> {
         router: router(shared.clone()),
         connections: Arc::new(Connections::new()),
         tls: current_tls,
-        stop: stop.clone(),
         kill: kill.clone(),
         tasks: tasks.clone(),
     };
@@ -126,7 +125,7 @@ async fn supervise(
     let mut accepting = open(&door, listeners);
     loop {
         tokio::select! {
-            () = door.stop.cancelled() => break,
+            () = door.shared.stop.cancelled() => break,
             changed = changes.changed() => if changed.is_err() { break },
             () = certificates::change(&current, &files) => {
                 tracing::info!("the TLS files of the REST API have changed: reloading them");
@@ -150,6 +149,6 @@ async fn supervise(
         }
         current = wanted;
     }
-    door.stop.cancelled().await;
+    door.shared.stop.cancelled().await;
     accepting.shutdown().await;
 }

@@ -1,4 +1,4 @@
-//! Everything that only reads: health checks, documents, metrics. Only [`until_promoted`] and [`until_sampled`] wait,
+//! Everything that only reads: health checks, documents, metrics. Only [`until_passed`] and [`until_sampled`] wait,
 //! and [`metrics`] after commits were discarded.
 
 use super::RestRequest;
@@ -25,25 +25,42 @@ use std::time::Duration;
 /// Entries of the journal in one answer, unless the request names another number.
 const JOURNAL_LINES: usize = 200;
 
-/// How long a health check waits for a promotion: longer than a switchover takes, and shorter than the one second that
-/// load balancers allow.
-const PROMOTION_WAIT: Duration = Duration::from_millis(700);
+/// How long a health check waits to pass: longer than a switchover takes, and shorter than the one second that load
+/// balancers allow.
+const CHECK_WAIT: Duration = Duration::from_millis(700);
+
+/// The most checks that wait only because their server is down. Anybody may send one, and it keeps a connection busy.
+pub(super) const WAITING_CHECKS_MAX: usize = 128;
+
+/// The header of HAProxy's `http-check send-state`.
+const SERVER_STATE: &str = "x-haproxy-server-state";
 
 /// How long `GET /patroni` waits for a fresh WAL position, which normally takes a few milliseconds. The requesting
 /// candidate allows 300 ms, including the network.
 const SAMPLE_WAIT: Duration = Duration::from_millis(40);
 
-/// Delays the 503 response of a standby that is about to be promoted. HAProxy then detects the new
-/// primary at once instead of at its next check. If HAProxy times out first, the check fails, as it
-/// would have with the 503.
-pub(super) async fn until_promoted(shared: &Shared, path: &str, query: &Query) {
-    if !passes_soon(&shared.published(), path, clock::now()) {
+/// Delays a 503 response that changes nothing for the proxy: that of a standby that is about to be promoted, and any
+/// to an HAProxy for which this server is already down. HAProxy then detects a new primary at once instead of at its
+/// next check, and sends far fewer checks. If it times out first, the check fails, as it would have with the 503.
+pub(super) async fn until_passed(shared: &Shared, path: &str, query: &Query, headers: &HeaderMap) {
+    let is_expected = passes_soon(&shared.published(), path, clock::now());
+    let state = headers.get(SERVER_STATE);
+    let is_down = state.is_some_and(|state| state.as_bytes().starts_with(b"DOWN"));
+    let permit = is_down.then(|| shared.waiting_checks.try_acquire().ok());
+    let permit = permit.flatten();
+    if !is_expected && permit.is_none() {
         return;
     }
     let mut published = shared.state.published.clone();
-    let passes = published.wait_for(|now| verdict(now, path, query, clock::now()));
+    let ends = published.wait_for(|status| {
+        let now = clock::now();
+        // When a switchover begins, make way for a check whose whole wait is still ahead.
+        let is_named = passes_soon(status, path, now) && !status.holds_lock(now);
+        verdict(status, path, query, now) || (is_named && !is_expected)
+    });
     // The response uses the status after the wait, even after a timeout.
-    let _ = tokio::time::timeout(PROMOTION_WAIT, passes).await;
+    let limited = tokio::time::timeout(CHECK_WAIT, ends);
+    let _ = shared.stop.run_until_cancelled(limited).await;
 }
 
 /// A health check: the status line alone for `HEAD` and `OPTIONS`, the status document for `GET`.

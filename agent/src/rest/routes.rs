@@ -214,11 +214,11 @@ async fn anything_else(
     if shared.state.parked {
         return procedure::parked();
     }
-    // Wait for a promotion only with OPTIONS, which HAProxy uses. If GET waited too, a script that
+    // Wait only with OPTIONS, which HAProxy uses. If GET waited too, a script that
     // queries the members in turn could see first the old primary and then the new primary, and
     // report two primaries.
     if method == Method::OPTIONS {
-        read::until_promoted(&shared, uri.path(), &query).await;
+        read::until_passed(&shared, uri.path(), &query, &headers).await;
     }
     if [Method::GET, Method::HEAD, Method::OPTIONS].contains(&method) {
         let check = read::health(&shared.published(), &method, uri.path(), &query);

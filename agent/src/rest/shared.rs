@@ -4,7 +4,7 @@ use super::access::Allowlist;
 use super::lost_commits::Covers;
 use super::maintenance::Maintenance;
 use super::recent::Recent;
-use super::{RestRequest, RestState, heartbeats};
+use super::{RestRequest, RestState, heartbeats, read};
 use crate::clock;
 use garden_config::AgentConfig;
 use garden_report::metrics::targets::Roster;
@@ -15,6 +15,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
+use tokio_util::sync::CancellationToken;
 
 /// What the connection reveals about the sender of a request. Attached to every request as an
 /// extension.
@@ -55,6 +56,10 @@ pub(super) struct Shared {
     pub(super) roster: std::sync::Mutex<Roster>,
     /// The proxies that check this member.
     pub(super) checkers: super::checkers::Checkers,
+    /// One permit for each health check that waits while its server is down.
+    pub(super) waiting_checks: Semaphore,
+    /// Cancelled when the server stops accepting requests.
+    pub(super) stop: CancellationToken,
 }
 
 /// The result of the login checks.
@@ -82,6 +87,8 @@ impl Shared {
             recent: Recent::default(),
             roster: Default::default(),
             checkers: super::checkers::Checkers::new(clock::now()),
+            waiting_checks: Semaphore::new(read::WAITING_CHECKS_MAX),
+            stop: CancellationToken::new(),
         }
     }
 

@@ -148,6 +148,26 @@ async fn a_check_that_comes_just_before_the_promotion_finds_the_new_primary() {
     }
 }
 
+#[tokio::test]
+async fn a_failing_check_waits_only_if_its_server_is_already_down() {
+    let records = [("leader", "gd-b"), ("config", "{}")];
+    let server = Server::start(config(|_| ()), &records, replica).await;
+    let check = async |path: &str, state: &str| {
+        let header = format!("X-Haproxy-Server-State: {state}; name=a/b\r\n");
+        server.ask_with("OPTIONS", path, &header, None).await.code
+    };
+    for state in ["UP", "UP 1/2"] {
+        assert_eq!(without_timers(check("/primary", state)).await, 503);
+    }
+    assert_eq!(without_timers(check("/replica", "DOWN")).await, 200);
+    assert_eq!(check("/primary", "DOWN").await, 503, "no promotion");
+    let promotion = async {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        server.publish(|p| *p = leader(&server.etcd));
+    };
+    assert_eq!(tokio::join!(check("/primary", "DOWN"), promotion).0, 200);
+}
+
 /// Starts a mock member, and returns the environment variables that add it to the shipped HAProxy configuration. Its
 /// database responds to each byte with `number`. Its health check passes while `primary` is `number`, and hangs while
 /// `primary` is `None`.
