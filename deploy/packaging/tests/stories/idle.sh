@@ -1,0 +1,54 @@
+# shellcheck shell=bash disable=SC2016,SC2154,SC2317 # the hosts expand quoted variables; test-hosts sets the others, and calls most functions indirectly
+# What idle hosts from `join` cost.
+
+# Runs on a host for a minute. CPU time is that of the unit's control group, which for the agent includes PostgreSQL, and
+# that of its main process and the processes of the same program. Memory is the PSS of the unit.
+idle_minute() {
+    local unit pid since units=(garden-{agent,haproxy,etcd,follow,pgbouncer})
+    local -A before
+    group() { echo "/sys/fs/cgroup$(systemctl show -P ControlGroup "$1")"; }
+    pids() { find "$(group "$1")" -name cgroup.procs -exec cat {} +; }
+    used() {
+        local main
+        main=/proc/$(systemctl show -P MainPID "$1")/exe
+        awk '$1 == "usage_usec" { printf "%f ", $2 / 1e6 }' "$(group "$1")/cpu.stat"
+        for pid in $(pids "$1"); do
+            [ ! "/proc/$pid/exe" -ef "$main" ] || sed 's/.*) //' "/proc/$pid/stat"
+        done | awk -v hz="$(getconf CLK_TCK)" '{ sum += $12 + $13 } END { print sum / hz }'
+    }
+    since=$(date '+%F %T')
+    for unit in "${units[@]}"; do before[$unit]=$(used "$unit"); done
+    sleep 60
+    for unit in "${units[@]}"; do
+        echo "$unit ${before[$unit]} $(used "$unit")" \
+            "$(for pid in $(pids "$unit"); do cat "/proc/$pid/smaps_rollup" 2>/dev/null; done | awk '$1 == "Pss:" { sum += $2 } END { print sum / 1024 }')" \
+            "$(journalctl -q -o cat -u "$unit" --since "$since" | wc -l)"
+    done | awk '{ printf "%-17s %9.2f %12.2f %6.0f %10d\n", $1, $4 - $2, $5 - $3, $6, $7 }'
+}
+
+idle_costs() {
+    local node
+    # The work that follows a change is not idle cost.
+    sleep 60
+    on_all "set +e; $(declare -f idle_minute); idle_minute"
+    for node in "${nodes[@]}"; do
+        printf '    %-21s %9s %12s %6s %10s\n' "$node$(! is_primary "$node" || echo ', the leader')" 'CPU s/min' 'its program' MiB lines/min
+        shown "$node"
+    done
+}
+
+# Prints the costs, and asserts none.
+story_idle_times() {
+    local leader
+    three_hosts
+    wait_for 300 "the first backup is proved" on node1 gardenctl backup list --check
+    say "with a leader"
+    idle_costs
+
+    say "without a leader: the cluster is paused, and the primary is stopped"
+    leader=$(primary)
+    on "$leader" gardenctl pause garden --wait
+    on "$leader" sh -c 'kill -INT "$(pgrep --oldest --exact postgres)"'
+    wait_for 60 "no host leads" no primary
+    idle_costs
+}
