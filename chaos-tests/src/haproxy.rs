@@ -162,7 +162,7 @@ mod tests {
             .lines()
             .filter(|line| line.trim_start().starts_with("server "))
             .count();
-        assert_eq!(servers, 15);
+        assert_eq!(servers, 20);
         assert_eq!(text.matches("use-server node").count(), 5);
         assert!(text.contains("node5 if one_primary { srv_is_up(current_primary/node5) }"));
         assert!(

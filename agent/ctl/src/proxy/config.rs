@@ -9,7 +9,6 @@ use super::{HAPROXY_CFG, RUN_DIR};
 use proto::config::host_and_port;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 
 const SHIPPED: &str = include_str!("../../../../deploy/haproxy/haproxy.cfg");
 
@@ -17,9 +16,6 @@ const SHIPPED: &str = include_str!("../../../../deploy/haproxy/haproxy.cfg");
 const MARK: &str = "# follow-members: ";
 
 const EXPLANATION: &str = "# `gardenctl follow-members` rewrites the lines of the servers, and keeps all others. Delete the next line to stop it.";
-
-/// How a file from `install --haproxy-for` of version 0.5.0 begins.
-const INSTALLED: &str = "# Written by install --haproxy-for ";
 
 /// How many servers can be added before HAProxy needs a reload. At most 9: see [`SPARE`].
 const SPARES: u8 = 8;
@@ -29,6 +25,9 @@ pub(super) const SPARE: &str = "spare:";
 
 /// The section that leads to the members' PgBouncers. An owner's own section is unlikely to have this name.
 pub(super) const POOLED: &str = "member_poolers";
+
+/// The section that passes the checks on to the members, over TLS connections that stay open.
+pub(super) const AGENTS: &str = "member_agents";
 
 /// What the follower remembers in the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,6 +58,8 @@ enum Place {
     WritesWithoutSessions,
     Sessions,
     Reads,
+    /// Not in a file of version 0.6.0, whose checks connect to the members.
+    Agents,
     /// Only on a host of applications.
     Pooled,
 }
@@ -72,6 +73,7 @@ impl Place {
                 format!("server {name} {address} check port {rest_port}{state}")
             }
             Self::Writes | Self::Pooled => format!("server {name} {address} check{state}"),
+            Self::Agents => format!("server {name} {address}{state}"),
             Self::Choice => format!("use-server {name} if one_primary {is_up}"),
             Self::Sessions => {
                 format!("http-request return status 200 if {{ path /{name} }} {is_up}")
@@ -82,6 +84,7 @@ impl Place {
     fn lines(self, servers: &[Server]) -> Vec<String> {
         let address = |one: &Server| match self {
             Self::Pooled => with_port(one.host(), PORT),
+            Self::Agents => one.rest_address(),
             _ => one.address(),
         };
         let real = |one: &Server| self.line(one.label(), &address(one), one.rest_port());
@@ -131,6 +134,7 @@ fn classified(text: &str) -> impl Iterator<Item = (&str, Option<Place>)> {
                 Some(Place::Sessions)
             }
             ("reads", ["server", ..]) => Some(Place::Reads),
+            (AGENTS, ["server", ..]) => Some(Place::Agents),
             (POOLED, ["server", ..]) => Some(Place::Pooled),
             _ => None,
         };
@@ -172,7 +176,8 @@ impl List {
             places.insert(place);
         }
         places.remove(&Place::Pooled);
-        if places.len() < if has_sessions(text) { 5 } else { 4 } {
+        let has_agents = text.contains("defined(GARDEN_CHECK_SOCKET)");
+        if places.len() < 4 + usize::from(has_sessions(text)) + usize::from(has_agents) {
             return Err("one of its sections was renamed or has lost its servers".into());
         }
         Ok(Self { notes, servers })
@@ -203,21 +208,33 @@ impl List {
 /// With `ca_file`, a path without spaces, the checks use TLS. Without `scope`, the follower learns it from the members.
 pub fn haproxy_cfg(servers: &[Server], scope: Option<&str>, ca_file: Option<&str>) -> String {
     let everywhere = everywhere(servers);
-    let mut lines = Vec::new();
+    let mut lines = vec![EXPLANATION.into(), MARK.into(), String::new()];
     for line in SHIPPED.lines().skip_while(|line| *line != "global") {
         let about_nodes = ["GARDEN_NODE", ".connect_address"];
-        lines.push(match (words(line).as_slice(), ca_file) {
-            ([] | ["presetenv", ..], _) if about_nodes.iter().any(|w| line.contains(w)) => continue,
-            (["presetenv", ..], _) => line.replace("127.0.0.1", everywhere),
-            (["default-server", .., "shutdown-sessions"], Some(ca_file)) => {
-                format!("{line} check-ssl verify required ca-file {ca_file}")
+        match (words(line).as_slice(), ca_file) {
+            ([] | ["presetenv", ..], _) if about_nodes.iter().any(|w| line.contains(w)) => {}
+            // A reload ignores a changed `presetenv`.
+            (["presetenv", "GARDEN_CHECK_OPTIONS", ..], Some(ca_file)) => lines.extend([
+                format!("    setenv GARDEN_CHECK_OPTIONS 'check-ssl verify required ca-file {ca_file}'"),
+                format!("    setenv GARDEN_CHECK_SOCKET {RUN_DIR}/checks"),
+            ]),
+            (["presetenv", "GARDEN_CHECK_INTERVAL", ..], Some(_)) => {
+                lines.push("    setenv GARDEN_CHECK_INTERVAL 1s".into());
             }
-            // `inter` also limits the handshake, which takes longer than this on a busy host.
-            (_, Some(_)) => line
-                .replace("inter 350ms", "inter 1s")
-                .replace("connections after 0.4 s", "connections after about 1 s"),
-            (_, None) => line.to_owned(),
-        });
+            (["presetenv", ..], _) => lines.push(line.replace("127.0.0.1", everywhere)),
+            (["global"], _) => lines.extend([
+                line.to_owned(),
+                "    # Here the follower gives a new member one of the spare servers. A reload would leave the".into(),
+                "    # sessions in a process that runs no checks.".into(),
+                format!("    stats socket {RUN_DIR}/admin mode 600 level admin"),
+            ]),
+            (["defaults"], _) => lines.extend([
+                line.to_owned(),
+                "    # Start even if the name of a lost host no longer resolves.".into(),
+                "    default-server init-addr libc,none".into(),
+            ]),
+            _ => lines.push(line.to_owned()),
+        }
     }
     lines.push("    # Other hosts get only the metrics.".into());
     lines.push("    http-request deny unless { path /metrics } || { src 127.0.0.0/8 ::1 }".into());
@@ -225,7 +242,7 @@ pub fn haproxy_cfg(servers: &[Server], scope: Option<&str>, ca_file: Option<&str
     list.notes.scope = scope.map(str::to_owned);
     list.servers = servers.to_vec();
     list.servers.sort();
-    list.write(&equipped(&lines.join("\n"), Path::new(RUN_DIR)))
+    list.write(&lines.join("\n"))
 }
 
 /// The address that stands for all of this host's.
@@ -265,39 +282,6 @@ listen {POOLED}
     )))
 }
 
-/// A file from version 0.5.0 with what the follower needs; `None` for any other file.
-pub(super) fn adopted(text: &str, run_dir: &Path) -> Option<String> {
-    let (_, rest) = text.strip_prefix(INSTALLED)?.split_once('\n')?;
-    Some(equipped(rest.trim_start(), run_dir))
-}
-
-/// Adds the mark, the admin socket and the metrics.
-fn equipped(text: &str, run_dir: &Path) -> String {
-    let mut lines = vec![EXPLANATION.into(), format!("{MARK}{{}}"), String::new()];
-    let metrics = SHIPPED
-        .lines()
-        .skip_while(|line| !line.contains("# Prometheus"));
-    for line in text.lines() {
-        lines.push(line.to_owned());
-        match words(line).as_slice() {
-            ["global"] => lines.extend([
-                "    # Here the follower gives a new member one of the spare servers. A reload would leave the".into(),
-                "    # sessions in a process that runs no checks.".into(),
-                format!("    stats socket {}/admin mode 600 level admin", run_dir.display()),
-            ]),
-            ["defaults"] => lines.extend([
-                "    # Start even if the name of a lost host no longer resolves.".into(),
-                "    default-server init-addr libc,none".into(),
-            ]),
-            ["stats", "uri", "/"] if !text.contains("prometheus-exporter") => {
-                lines.extend(metrics.clone().map(str::to_owned));
-            }
-            _ => {}
-        }
-    }
-    lines.join("\n") + "\n"
-}
-
 /// The host that this machine's HAProxy has for a member, if its file can be read.
 pub fn listed_host(name: &str) -> Option<String> {
     let list = List::read(&std::fs::read_to_string(HAPROXY_CFG).ok()?).ok()?;
@@ -305,15 +289,26 @@ pub fn listed_host(name: &str) -> Option<String> {
     Some(server.host().to_owned())
 }
 
+/// The words of the lines that have the options of the checks: the variable, and the `default-server` of `defaults`.
+fn check_options(text: &str) -> impl Iterator<Item = &str> {
+    let lines = text.lines().map(words);
+    let options = lines.filter(|line| {
+        matches!(
+            line.as_slice(),
+            ["setenv" | "presetenv", "GARDEN_CHECK_OPTIONS", ..]
+        ) || line.contains(&"shutdown-sessions")
+            || line.contains(&"check-ssl")
+    });
+    options.flatten().map(|word| word.trim_matches(['"', '\'']))
+}
+
 /// The value of an option of the checks, such as `ca-file`; `None` if they do not use TLS.
 pub(super) fn tls_option<'t>(text: &'t str, option: &str) -> Option<&'t str> {
-    let mut lines = text.lines().map(words);
-    let line = lines.find(|line| line.contains(&"check-ssl"))?;
-    let mut from_option = line.into_iter().skip_while(|word| *word != option);
-    from_option.nth(1)
+    let mut from_option = check_options(text).skip_while(|word| *word != option);
+    from_option.nth(1).filter(|_| uses_tls(text))
 }
 
 /// Whether the checks use TLS.
 pub(super) fn uses_tls(text: &str) -> bool {
-    text.lines().any(|line| words(line).contains(&"check-ssl"))
+    check_options(text).any(|word| word == "check-ssl")
 }

@@ -1,6 +1,6 @@
 //! `follow-members`: the loop that keeps this host's HAProxy and PgBouncer current.
 
-use super::config::{self, List};
+use super::config::List;
 use super::logins::Logins;
 use super::members::Members;
 use super::pgbouncer::requiring_passwords;
@@ -68,8 +68,7 @@ impl Follower {
         let (file, run_dir) = (self.args.file.clone(), self.args.run_dir.clone());
         let about_file = |why: String| format!("{} is left alone: {why}", file.display());
         let found = fs::read_to_string(&file).map_err(|err| about_file(err.to_string()))?;
-        let adopted = config::adopted(&found, &run_dir);
-        let mut text = trust::without_state(adopted.as_ref().unwrap_or(&found));
+        let mut text = trust::without_state(&found);
         let before = List::read(&text).map_err(about_file)?;
         let running = Running::read(&run_dir.join("admin")).await;
         let primary = running.as_ref().ok().and_then(Running::primary);

@@ -2,7 +2,7 @@
 //!
 //! A server cannot be renamed there, so it is recognised by its address.
 
-use super::config::{POOLED, SPARE};
+use super::config::{AGENTS, POOLED, SPARE};
 use super::pgbouncer::PORT;
 use super::server::Server;
 use std::collections::BTreeMap;
@@ -16,8 +16,9 @@ use tokio::net::UnixStream;
 const LIMIT: Duration = Duration::from_secs(2);
 
 /// The backends, in the order in which a server is enabled. HAProxy takes it for up at first, for the instant until the
-/// next command. In this order, it gets no connection for writes in that instant.
-const BACKENDS: [&str; 4] = ["current_primary", "writes", "reads", POOLED];
+/// next command. In this order, it gets no connection for writes in that instant. Its checks reach the member only
+/// when its connections do, too.
+const BACKENDS: [&str; 5] = ["current_primary", "writes", "reads", POOLED, AGENTS];
 
 /// The bits of `srv_admin_state` that mean maintenance.
 pub(super) const MAINTENANCE: u32 = 0x23;
@@ -150,6 +151,9 @@ impl Running {
     /// The commands that make this server lead to the member. Its sessions stay.
     fn point(&self, backend: &str, name: &str, member: &Wanted<'_>) -> Option<String> {
         let row = self.row(backend, name)?;
+        if backend == AGENTS {
+            return Self::point_checks(row, name, member);
+        }
         let mut settings = Vec::new();
         let mut addresses = member.addresses.clone();
         if backend == POOLED {
@@ -171,6 +175,23 @@ impl Running {
         (!commands.is_empty()).then(|| commands.join("; "))
     }
 
+    /// The commands that make the checks of this server reach the member.
+    fn point_checks(row: &Row, name: &str, member: &Wanted<'_>) -> Option<String> {
+        let port = member.server.rest_port();
+        let is_member = |at: SocketAddr| {
+            at.port() == port && member.addresses.iter().any(|one| one.ip() == at.ip())
+        };
+        if row.enabled && row.address.is_some_and(is_member) {
+            return None;
+        }
+        let (server, ip) = (format!("{AGENTS}/{name}"), member.addresses.first()?.ip());
+        // A connection that is in use would otherwise be kept, and the former address would go on responding.
+        Some(format!(
+            "set server {server} state maint; shutdown sessions server {server}; \
+             set server {server} addr {ip} port {port}; set server {server} state ready"
+        ))
+    }
+
     fn disable(&self, backend: &str, name: &str) -> Option<String> {
         self.row(backend, name).filter(|row| row.enabled)?;
         Some(format!(
@@ -190,6 +211,9 @@ current_primary a 192.0.2.1 2 0 5432 8008
 current_primary b 192.0.2.2 0 0 5432 8008
 current_primary c - 0 32 5432 8008
 current_primary spare:1 127.0.0.1 0 5 1 1
+member_agents a 192.0.2.1 2 0 8008 0
+member_agents b 192.0.2.2 2 0 8008 0
+member_agents spare:1 127.0.0.1 0 5 1 0
 ";
 
     /// The commands for these members. A host name stands for one that does not resolve.
@@ -219,7 +243,10 @@ current_primary spare:1 127.0.0.1 0 5 1 1
         let (b, c) = (("b", "192.0.2.2"), ("c", "192.0.2.3"));
         let found = commands(&[b, c]).expect("commands");
         assert!(found.contains("/spare:1 addr 192.0.2.3 port 5432"));
-        assert!(found.ends_with("/spare:1 health down"));
+        assert!(found.contains("current_primary/spare:1 health down"));
+        assert!(found.contains("member_agents/spare:1 addr 192.0.2.3 port 8008"));
+        // Without a check of its own, it would never be up again.
+        assert!(found.ends_with("member_agents/spare:1 state ready") && !found.contains("/b"));
         assert_eq!(commands(&[b, c, ("d", "192.0.2.4")]), None);
     }
 }

@@ -1,9 +1,8 @@
-use super::config::{List, adopted};
+use super::config::{List, tls_option, uses_tls};
 use super::members::{Proofs, Roster, updated};
 use super::*;
 use proto::dcs::{ClusterView, ConfigRecord, Key, Op};
 use serde_json::{Value, json};
-use std::path::Path;
 
 fn server(name: &str, host: &str) -> Server {
     Server::with_ports(name, host, 5432, 8008).expect("a server")
@@ -105,11 +104,42 @@ fn a_rewrite_keeps_the_changes_of_the_owner_or_does_not_happen() {
         ("# follow-members: ", "# "),
         ("192.0.2.1:5432 check\n", "192.0.2.1:5432 check weight 2\n"),
         ("listen reads", "listen replicas"),
+        ("listen member_agents", "listen agents"),
     ] {
         assert!(List::read(&file(&one).replace(old, new)).is_err(), "{new}");
     }
     let shipped = include_str!("../../../../deploy/haproxy/haproxy.cfg");
-    assert!(List::read(shipped).is_err() && adopted(shipped, Path::new("/run")).is_none());
+    assert!(List::read(shipped).is_err());
+}
+
+#[test]
+fn the_follower_finds_the_tls_options_of_the_checks() {
+    let servers = list(&[A]).servers;
+    let plain = haproxy_cfg(&servers, None, None);
+    assert!(!uses_tls(&plain) && !plain.contains("setenv GARDEN_CHECK_SOCKET"));
+    let extended = |text: &str, options: &str| {
+        let variable = "\"${GARDEN_CHECK_OPTIONS[*]}\"";
+        text.replace(variable, &format!("{variable} {options}"))
+    };
+    let installed = haproxy_cfg(&servers, None, Some("/ca.crt"));
+    assert!(installed.contains("server a 192.0.2.1:8008\n"));
+    for text in [
+        extended(&installed, "crt /own.pem"),
+        extended(&plain, "check-ssl ca-file /ca.crt crt /own.pem"),
+    ] {
+        let found = ["ca-file", "crt"].map(|option| tls_option(&text, option));
+        assert_eq!(found, [Some("/ca.crt"), Some("/own.pem")]);
+    }
+}
+
+#[test]
+fn a_file_of_version_0_6_0_still_follows_the_members() {
+    let text = include_str!("haproxy-0.6.0.cfg");
+    assert_eq!(List::read(text), Ok(list(&[A])));
+    assert_eq!(list(&[A]).write(text), text);
+    assert_eq!(List::read(&list(&[A, B]).write(text)), Ok(list(&[A, B])));
+    let authorities = tls_option(text, "ca-file");
+    assert_eq!(authorities, Some("/etc/garden-agent/certs/ca.crt"));
 }
 
 #[test]

@@ -125,17 +125,19 @@ fn haproxy_follows_the_members_without_a_reload_and_only_forget_removes_one() {
 }
 
 #[test]
-fn the_haproxy_of_version_0_5_0_follows_too_and_its_old_sessions_end_with_their_primary() {
-    cluster_test("haproxy_adopted", async {
+fn a_file_without_sessions_follows_too_and_sessions_from_before_a_reload_end_with_their_primary() {
+    cluster_test("haproxy_reloaded", async {
         let (cluster, old, next) = cluster().await?;
         let (old, next) = (cluster.member(old)?, cluster.member(next)?);
         let file = include_str!("haproxy-0.5.0.cfg")
             .replace("node1", &old.name)
             .replace(":5432", &format!(":{SILENT_PORT}"))
             .replace("8008", &old.rest_port.to_string());
-        let host = Host::new(&cluster, &file)?;
+        // The follower reloads an HAProxy that has no admin socket yet.
+        let host = Host::new(&cluster, &file.replace("stats socket", "#"))?;
         let _haproxy = host.start_haproxy()?;
         let session = SilentSession::open().await?;
+        host.write("haproxy.cfg", &file)?;
         let _follower = host.start_follower()?;
         host.has_servers(3).await?;
         host.writes_to(old).await?;
