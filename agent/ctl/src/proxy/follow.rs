@@ -12,10 +12,10 @@ use crate::args::FollowMembers;
 use crate::error::CtlResult;
 use crate::say;
 use futures_util::future::join_all;
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
-use std::path::{Path, PathBuf};
+use garden_client::durable::{self, Access};
+use std::fs;
+use std::io;
+use std::path::Path;
 use std::time::Duration;
 
 /// The pause between two rounds.
@@ -106,7 +106,7 @@ impl Follower {
         replace_checked(file, text, &reloading).await?;
         let addresses = join_all(list.servers.iter().map(|server| wanted(server, list))).await;
         let checked = trust::state(&run_dir.join("admin"), &addresses).await?;
-        let written = stage(file, &checked).and_then(|staged| commit(&staged, &state));
+        let written = write_like(file, &state, &checked);
         written.map_err(|err| format!("{} cannot be written: {err}", state.display()))?;
         processes::reload(master)?;
         self.reloaded_for_authorities = Some(authorities);
@@ -170,8 +170,7 @@ impl Follower {
         let Some(text) = requiring_passwords(&fs::read_to_string(&place).map_err(failed)?) else {
             return Ok(());
         };
-        let staged = stage(&place, &text).and_then(|staged| commit(&staged, &place));
-        staged.map_err(failed)?;
+        write_like(&place, &place, &text).map_err(failed)?;
         processes::reload_pgbouncer(&self.args.run_dir)?;
         say!("{} now refuses roles without a password", file.display());
         Ok(())
@@ -195,7 +194,9 @@ async fn wanted<'s>(server: &'s Server, before: &List) -> Wanted<'s> {
 async fn replace_checked(file: &Path, found: &str, text: &str) -> Result<(), String> {
     // A link stays a link.
     let file = fs::canonicalize(file).map_err(|err| err.to_string())?;
-    let staged = stage(&file, text).map_err(|err| err.to_string())?;
+    // A file that HAProxy refuses stays, so that the owner can look at it.
+    let staged = file.with_extension("proposed");
+    write_like(&file, &staged, text).map_err(|err| err.to_string())?;
     let mut check = tokio::process::Command::new("/usr/sbin/haproxy");
     check.args(["-c", "-q", "-f"]).arg(&staged);
     let checked = tokio::time::timeout(CHECK_LIMIT, check.kill_on_drop(true).output()).await;
@@ -210,28 +211,12 @@ async fn replace_checked(file: &Path, found: &str, text: &str) -> Result<(), Str
     if fs::read_to_string(&file).ok().as_deref() != Some(found) {
         return Err("it was just edited".into());
     }
-    commit(&staged, &file).map_err(|err| err.to_string())
+    let replaced = fs::rename(&staged, &file).and_then(|()| durable::sync_parent(&file));
+    replaced.map_err(|err| err.to_string())
 }
 
-/// Writes `text` beside `file`, with its owner and mode.
-pub(super) fn stage(file: &Path, text: &str) -> io::Result<PathBuf> {
-    let (staged, model) = (file.with_extension("following"), fs::metadata(file)?);
-    let _ = fs::remove_file(&staged);
-    let mut options = OpenOptions::new();
-    let mut new = options
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(&staged)?;
-    new.set_permissions(model.permissions())?;
-    fchown(&new, Some(model.uid()), Some(model.gid()))?;
-    new.write_all(text.as_bytes())?;
-    new.sync_all()?;
-    Ok(staged)
-}
-
-pub(super) fn commit(staged: &Path, file: &Path) -> io::Result<()> {
-    fs::rename(staged, file)?;
-    file.parent()
-        .map_or(Ok(()), |dir| File::open(dir)?.sync_all())
+/// Replaces `file`, with the owner and mode of `model`.
+pub(super) fn write_like(model: &Path, file: &Path, text: &str) -> io::Result<()> {
+    let temporary = file.with_extension("following");
+    durable::write(file, &temporary, text.as_bytes(), Access::of(model)?)
 }

@@ -4,7 +4,7 @@
 //! A role has only one password. While `gardenctl rotate` changes that of the superuser, PgBouncer uses a second role,
 //! the deputy.
 
-use super::follow::{commit, stage};
+use super::follow::write_like;
 use super::pgbouncer::pgbouncer_users;
 use super::processes;
 use crate::args::FollowMembers;
@@ -73,8 +73,7 @@ impl Logins {
         for (file, _, text) in changes.iter().filter(|(_, old, new)| old != new) {
             self.is_loaded = false;
             // A link stays a link.
-            let written =
-                fs::canonicalize(file).and_then(|place| commit(&stage(&place, text)?, &place));
+            let written = fs::canonicalize(file).and_then(|place| write_like(&place, &place, text));
             written.map_err(|err| failed(err.to_string()))?;
             say!("{} has the present logins", file.display());
         }
