@@ -6,7 +6,8 @@
 //! and a failover needs nothing from this module.
 //!
 //! The worst case: the agent exits meanwhile, or the configuration files get an error. The standby then connects up to
-//! 30 s later, until the next successful reload. WAL that reaches the archive meanwhile is replayed that much later, too.
+//! 30 s later, until the next successful reload or the next agent's [`PATIENCE`] ends that. WAL that reaches the archive
+//! meanwhile is replayed that much later, too.
 
 use super::conf::retry;
 use super::connect::target;
@@ -56,17 +57,22 @@ async fn round(shared: &Shared) {
     if timeout(PATIENCE, &mut news).await.is_ok() {
         return;
     }
-    // Without a configuration of this agent, the upstream is unknown.
-    let upstream = (shared.applied.borrow().as_ref()).map(|conf| conf.upstream.clone());
-    let (Some(upstream), ProcessSet::Alive(postmaster)) = (upstream, shared.process_set()) else {
+    let ProcessSet::Alive(postmaster) = shared.process_set() else {
         return;
+    };
+    let Some(startup) = children::titled(postmaster, "startup") else {
+        return;
+    };
+    let upstream = (shared.applied.borrow().as_ref()).map(|conf| conf.upstream.clone());
+    let Some(upstream) = upstream else {
+        // An earlier agent may have left the long interval, and this one knows no port to watch.
+        set_long(shared, false).await;
+        startup.signal(Signal::HUP);
+        return news.await;
     };
     if may_respond(&upstream).await {
         return;
     }
-    let Some(startup) = children::titled(postmaster, "startup") else {
-        return;
-    };
     if !set_long(shared, true).await {
         // The interval is not the agent's, or the file cannot be written.
         return news.await;

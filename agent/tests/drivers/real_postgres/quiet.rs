@@ -1,6 +1,7 @@
 //! A standby seldom retries while there is no leader, and at once when its upstream returns.
 
 use crate::postgres::{LIMIT, Node, TIMEOUT, as_postgres, clone_of, primary};
+use garden_agent::postgres::{PgContext, Postgres};
 use proto::core::seen::{Job, JobEnd, Process};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -53,5 +54,31 @@ fn a_standby_is_quiet_only_without_a_leader_and_an_upstream() {
         let start = Job::StartPrimary { timeout: TIMEOUT };
         assert_eq!(a.job(start).await, JobEnd::Done);
         b.streams_from(&a).await;
+    });
+}
+
+#[test]
+fn a_restarted_agent_wakes_a_quiet_standby_without_a_leader() {
+    as_postgres(async {
+        let mut a = primary("a", 24950, "").await;
+        let mut b = Node::new("b", 24951, COUNTS);
+        assert_eq!(b.job(clone_of(&a)).await, JobEnd::Done);
+        b.streams_from(&a).await;
+        a.guardian.fence().expect("killed");
+        a.sample(|pg| pg.process == Process::Gone).await;
+        b.driver.leaderless(true);
+        becomes_quiet(&b).await;
+
+        // The first driver does nothing more, because nothing changes for it.
+        let ctx = PgContext::new(b.ctx.config.clone(), b.ctx.cluster.clone());
+        let (restarted, _events) = Postgres::spawn(ctx, b.guardian.clone());
+        restarted.leaderless(true);
+        let until = Instant::now() + LIMIT;
+        // A single attempt may be the end of a long interval.
+        let mut in_a_row = 0;
+        while in_a_row < 2 {
+            assert!(Instant::now() < until, "the interval has stayed long");
+            in_a_row = if retries(&b).await { in_a_row + 1 } else { 0 };
+        }
     });
 }
