@@ -66,6 +66,24 @@ add_pool_limits() {
     wait_for 60 "doctor no longer warns of the pools" no doctor_says node1 'can lock out'
 }
 
+replace_haproxy_cfg() {
+    local node
+    for node in "${nodes[@]}"; do
+        check "$node still has the release's haproxy.cfg" no on "$node" grep member_agents /etc/garden-agent/haproxy.cfg
+        typed "$node" "$(block upgrading.md 'Replace the configuration of HAProxy')"
+        wait_for 30 "its HAProxy finds the primary through the relay" relay_works "$node"
+        wait_for 30 "its follower follows the new file" on "$node" grep '^# follow-members: {"scope":"garden"' /etc/garden-agent/haproxy.cfg
+        writer_continues
+    done
+    all_accept_writes 5000 6432
+}
+
+relay_works() {
+    local statistics
+    statistics=$(on "$1" curl -fsS 'http://127.0.0.1:7000/;csv') &&
+        grep -q '^member_agents,' <<<"$statistics" && grep -q '^current_primary,node.*L7OK' <<<"$statistics"
+}
+
 restarts_are_pending() { [ "$(on node1 gardenctl list --format tsv | grep -c superuser_reserved_connections)" = "$1" ]; }
 
 story_upgrade() {
@@ -96,6 +114,7 @@ story_upgrade() {
 
     say "the changelog's steps"
     add_pool_limits
+    replace_haproxy_cfg
     no_row_is_lost
     check "the owner's setting has stayed" [ "$(ask 'SHOW work_mem')" = 77MB ]
     check "a backup is made and proved" on node1 sh -c 'gardenctl backup now && gardenctl backup verify'
