@@ -72,8 +72,8 @@ async fn sessions_left(edit: fn(String) -> String) -> Result<usize> {
         poolers.push(host.spawn(Path::new("pgbouncer"), &file, &log, true)?);
         host.shows(&log, "process up").await?;
     }
-    // More databases than connections for looking up passwords.
-    for database in 0..DATABASES {
+    // More databases than connections for looking up passwords, but too few to fill the server without that limit.
+    for database in 0..DATABASES / 2 {
         pooled(PORTS[0], database, "a", "SELECT")
             .await
             .map_err(anyhow::Error::msg)?;
