@@ -24,8 +24,8 @@ released_hosts() {
     admin "$(released_block '1. Make')"
     ln -sf "$built/garden-agent" "$work/admin/gardenctl"
     for node in "${nodes[@]}"; do
+        cp "$work/admin/garden/$node.bundle" "$work/released"
         docker cp "$work/released" "$network-$node:/root"
-        docker cp "$work/admin/garden/$node.bundle" "$network-$node:/root/released"
     done
     # shellcheck disable=SC2016 # for the hosts' shells
     on_all "cd released; $(released_block '2. Join' | sed 's/node1/$HOSTNAME/')"
