@@ -10,6 +10,8 @@ database_changes() {
     [[ ,$LEAVE_OUT, != *,_supabase,* ]] || echo "the database _supabase (analytics and Supavisor) is not moved"
     old_admin "select 'these roles cannot log in until they get a new password, because the old one is MD5: ' || string_agg(quote_ident(rolname), ', ' order by rolname)
             from pg_authid where rolcanlogin and rolpassword like 'md5%' having count(*) > 0
+        union all select format('the database %1\$I is not moved. To move it, first run ALTER DATABASE %1\$I IS_TEMPLATE false ALLOW_CONNECTIONS true', datname)
+            from pg_database where (datistemplate or not datallowconn) and datname not in ('template0', 'template1')
         union all select format('the tablespace %I is not moved, only its contents', spcname) from pg_tablespace where spcname !~ '^pg_'
         union all select 'REST accepts an update or delete without a filter, because safeupdate is not available' from pg_db_role_setting where setconfig::text ~ 'safeupdate'"
 }

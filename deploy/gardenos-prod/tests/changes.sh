@@ -7,7 +7,7 @@ changes_checks() {
     local check
     chmod 711 "$work"
     for check in computed_data_is_refused users_of_failing_functions_are_named sort_order_is_named unlogged_parents_are_refused \
-        long_lists_are_short refusals_name_pigsty old_services_are_named; do
+        skipped_databases_are_named long_lists_are_short refusals_name_pigsty old_services_are_named; do
         # `|| die` would disable `set -e` inside the function.
         between_servers "$check" &
         wait $! || die "$check has failed"
@@ -82,6 +82,15 @@ sort_order_is_named() {
     move
     [ "$(in_new shop "select 'z' < 'ä' and 'a' < 'B'")" = t ] || die "a database that the move creates has lost its locale provider"
     echo "    a locale provider is kept, or the change of order is listed"
+}
+
+skipped_databases_are_named() {
+    in_old postgres 'create database archive allow_connections false'
+    in_old postgres 'create database "new tenant" is_template true'
+    database_changes >"$work/changes.log"
+    has "$work/changes.log" 'database archive is not moved' 'ALTER DATABASE "new tenant" IS_TEMPLATE false'
+    lacks "$work/changes.log" 'database (template[01]|postgres) is not moved'
+    echo "    a database that the move skips is listed"
 }
 
 unlogged_parents_are_refused() {
