@@ -41,6 +41,9 @@ fn a_stopped_haproxy_is_told_and_stops_the_heartbeat() {
     cluster_test("notify_haproxy", async {
         let watched = Watched::start().await?;
         let (leader, _) = watched.leader_and_standby().await?;
+        // Its first ANALYZE, a minute after the start, would look like a write of the checks.
+        leader.sql("ALTER SYSTEM SET autovacuum = off").await?;
+        leader.sql("SELECT pg_reload_conf()").await?;
         watched.cluster.haproxy().signal(Signal::SIGSTOP)?;
         let line = watched.hears("FAIL client path").await?;
         ensure!(
