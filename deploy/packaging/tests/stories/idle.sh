@@ -1,21 +1,25 @@
 # shellcheck shell=bash disable=SC2016,SC2154,SC2317 # the hosts expand quoted variables; test-hosts sets the others, and calls most functions indirectly
 # What idle hosts from `join` cost.
 
-# Runs on a host for a minute. CPU time is that of the unit's control group, which for the agent includes PostgreSQL, and
+# Runs on a host for a minute. CPU time is that of the unit's processes, which for the agent includes PostgreSQL, and
 # that of its main process and the processes of the same program. Memory is the PSS of the unit.
 idle_minute() {
     local unit pid since units=(garden-{agent,haproxy,etcd,follow,pgbouncer})
     local -A before
-    group() { echo "/sys/fs/cgroup$(systemctl show -P ControlGroup "$1")"; }
-    pids() { find "$(group "$1")" -name cgroup.procs -exec cat {} +; }
+    # Through /proc, because the files of a control group differ between its versions.
+    pids() { grep -lsE "/$1\.service(/|$)" /proc/[0-9]*/cgroup | cut -d / -f 3; }
     used() {
         local main
         main=/proc/$(systemctl show -P MainPID "$1")/exe
-        awk '$1 == "usage_usec" { printf "%f ", $2 / 1e6 }' "$(group "$1")/cpu.stat"
+        for pid in $(pids "$1"); do sed 's/.*) //' "/proc/$pid/stat"; done |
+            awk -v hz="$(getconf CLK_TCK)" '{ sum += $12 + $13 + $14 + $15 } END { printf "%f ", sum / hz }'
         for pid in $(pids "$1"); do
             [ ! "/proc/$pid/exe" -ef "$main" ] || sed 's/.*) //' "/proc/$pid/stat"
         done | awk -v hz="$(getconf CLK_TCK)" '{ sum += $12 + $13 } END { print sum / hz }'
     }
+    for unit in "${units[@]}"; do
+        [ -n "$(pids "$unit")" ] || { echo "no process of $unit was found" && return 1; }
+    done
     since=$(date '+%F %T')
     for unit in "${units[@]}"; do before[$unit]=$(used "$unit"); done
     sleep 60
