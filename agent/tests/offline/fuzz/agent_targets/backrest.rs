@@ -72,15 +72,15 @@ pub fn progress(input: &[u8]) -> Seen {
 /// The report of an error is one short line without the secret.
 pub fn error(input: &[u8]) -> Seen {
     let said = text(input);
-    let told = fuzz_entry::failure(&said, SECRET);
+    let shown = fuzz_entry::failure(&said, SECRET);
     assert!(
-        told.chars().count() <= 2500 && !told.contains(char::is_control),
-        "{told:?}"
+        shown.chars().count() <= 2500 && !shown.contains(char::is_control),
+        "{shown:?}"
     );
     // The report drops control characters, which may join two halves of the secret.
     let joined = said.replace(char::is_control, "");
     if joined.matches(SECRET).count() == said.matches(SECRET).count() {
-        assert!(!told.contains(SECRET), "{told}");
+        assert!(!shown.contains(SECRET), "{shown}");
     }
     Seen::Accepted
 }

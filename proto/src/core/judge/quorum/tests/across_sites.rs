@@ -41,7 +41,8 @@ fn is_remote(w: &World) -> bool {
 fn no_standby_is_wanted_while_the_site_of_the_leader_is_unknown() {
     for setting in ["remote_only", "local_only"] {
         let [w, _] = both(setting, true);
-        let sites = Sites::of(&w.view, &w.config, &"unknown".into()).unwrap();
+        let sites =
+            Sites::of(&w.view, &w.config, &"unknown".into()).expect("the members have sites");
         assert_eq!(sites.home, None);
         assert!(!sites.is_wanted("a") && !sites.is_wanted("siteless"));
     }
