@@ -107,6 +107,9 @@ impl Finding {
 
     /// The first `gardenctl` command in the action. `None` if it contains shell metacharacters, for example in a
     /// member's name, because pasting it would be unsafe.
+    ///
+    /// The status page offers it for copying. It is not a field, because an action may be the advice in another
+    /// member's report, which is only text.
     pub fn command(&self) -> Option<&str> {
         let mut quoted = self.action.as_deref()?.split('`').skip(1).step_by(2);
         let command = quoted.find(|text| text.starts_with("gardenctl "))?;
