@@ -118,19 +118,39 @@ pub fn tree(view: &ClusterView, config: &ClusterConfig) -> Vec<MemberRow> {
     ordered
 }
 
+/// A line below the table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum FooterLine {
+    /// The cluster is paused.
+    Pause,
+    /// The time of a scheduled switchover, or one of its members.
+    Switchover(String),
+}
+
+impl FooterLine {
+    /// The line as `patronictl` prints it.
+    pub fn text(&self) -> &str {
+        match self {
+            Self::Pause => " Maintenance mode: on",
+            Self::Switchover(text) => text,
+        }
+    }
+}
+
 /// The lines below the table.
-pub fn footer(view: &ClusterView, config: &ClusterConfig) -> Vec<String> {
+pub fn footer(view: &ClusterView, config: &ClusterConfig) -> Vec<FooterLine> {
     let mut lines = Vec::new();
     if config.pause {
-        lines.push(String::from(" Maintenance mode: on"));
+        lines.push(FooterLine::Pause);
     }
     let request = view.failover.as_ref();
     if let Some((request, at)) = request.and_then(|r| Some((r, r.scheduled_at.as_ref()?))) {
         let at = Stamp::parse(&at.text).map_or_else(|| at.text.clone(), |stamp| stamp.render('T'));
-        lines.push(format!(" Switchover scheduled at: {at}"));
+        let time = format!(" Switchover scheduled at: {at}");
+        lines.push(FooterLine::Switchover(time));
         let leader = request.leader.as_ref().map(ToString::to_string);
         for (label, name) in [("from", leader), ("to", request.target())] {
-            lines.extend(name.map(|name| format!("{label:>24}: {name}")));
+            lines.extend(name.map(|name| FooterLine::Switchover(format!("{label:>24}: {name}"))));
         }
     }
     lines

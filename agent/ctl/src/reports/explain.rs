@@ -11,7 +11,7 @@ use garden_report::overview::way_out::{self, Goal};
 use garden_report::overview::{problems, tree, verdict};
 use garden_report::rest::MemberReport;
 use garden_report::rest::live::SILENT;
-use proto::core::reason::with_advice;
+use proto::core::reason::{Rule, with_advice};
 use proto::dcs::MemberRecord;
 use proto::ids::MemberName;
 
@@ -154,11 +154,11 @@ fn words(scope: &str, name: &MemberName, document: &MemberReport) -> Vec<String>
         None => String::from("it has just been started and has not decided anything yet"),
         Some((reason, advice)) => format!("{} [{rule}]", with_advice(reason, advice.as_deref())),
     });
-    if let Some(step) = document
-        .preparation
-        .as_deref()
-        .filter(|_| !rule.ends_with("-prepare"))
-    {
+    let reason_has_step = matches!(
+        Rule::of(rule),
+        Rule::HandoverPreparing | Rule::ShutdownPreparing
+    );
+    if let Some(step) = document.preparation.as_deref().filter(|_| !reason_has_step) {
         lines.push(format!("it is preparing a restart: {step}"));
     }
     if let Some(left) = document.lease_remaining_ms {

@@ -12,7 +12,7 @@ use crate::output::table::{Column, Empty, Sheet};
 use crate::output::terminal::{Screen, Tone};
 use crate::{say, sayn};
 use garden_config::yaml;
-use garden_report::cluster_table::{self, MemberRow, WalCell};
+use garden_report::cluster_table::{self, FooterLine, MemberRow, WalCell};
 use garden_report::overview::problems;
 use garden_report::rest::live::SILENT;
 use garden_report::text::printable;
@@ -193,8 +193,8 @@ pub fn members(cluster: &Cluster, shown: Shown<'_>, screen: Screen) -> String {
         narrow(&rows).draw(Some(&caption), screen) + &details(&rows)
     };
     for line in cluster_table::footer(&cluster.view, &cluster.config) {
-        let notice = line.contains("Maintenance").then_some(Tone::Notice);
-        text.push_str(&screen.paint(notice, &line));
+        let notice = (line == FooterLine::Pause).then_some(Tone::Notice);
+        text.push_str(&screen.paint(notice, line.text()));
         text.push('\n');
     }
     text
