@@ -156,55 +156,16 @@ impl Compactor {
 mod tests {
     use super::*;
     use garden_client::etcd::directory::Directory;
-    use garden_config::EtcdConfig;
-    use std::process::{Child, Command, Stdio};
+    use support::etcd::Cluster;
 
     fn at(hours: u64) -> MonoTime {
         MonoTime(hours * 3600 * 1_000_000_000)
     }
 
-    /// An etcd server that is stopped when the test ends.
-    struct Server {
-        process: Child,
-        _dir: tempfile::TempDir,
-    }
-
-    impl Drop for Server {
-        fn drop(&mut self) {
-            let _ = self.process.kill();
-            let _ = self.process.wait();
-        }
-    }
-
-    /// An etcd at revision 101.
-    async fn start() -> (Server, Compactor) {
-        let (client, peer) = ("http://127.0.0.1:25301", "http://127.0.0.1:25302");
-        let dir = tempfile::tempdir().expect("a directory");
-        let program = std::env::var("GARDEN_ETCD_BIN").unwrap_or_else(|_| String::from("etcd"));
-        let mut command = Command::new(program);
-        command.arg("--data-dir").arg(dir.path().join("data"));
-        command.args([
-            "--listen-client-urls",
-            client,
-            "--advertise-client-urls",
-            client,
-        ]);
-        command.args([
-            "--listen-peer-urls",
-            peer,
-            "--initial-advertise-peer-urls",
-            peer,
-        ]);
-        command.args(["--initial-cluster", &format!("default={peer}")]);
-        command.stdout(Stdio::null()).stderr(Stdio::null());
-        let server = Server {
-            process: command.spawn().expect("start etcd"),
-            _dir: dir,
-        };
-        let config = EtcdConfig {
-            endpoints: vec![client.to_owned()],
-            ..EtcdConfig::default()
-        };
+    /// An etcd at revision 101. Unit tests share the host's network, so a second one with an etcd would need other ports.
+    async fn start() -> (Cluster, Compactor) {
+        let etcd = Cluster::start(1).await;
+        let config = etcd.config();
         let directory = Directory::new(&config, String::from("/k")).expect("fine");
         let endpoints = Arc::new(Endpoints::new(Arc::new(directory)));
         let put = |mut client: Client| async move {
@@ -217,12 +178,12 @@ mod tests {
             done.expect("etcd answers");
         }
         let shared = Arc::new(Shared::new(Duration::ZERO));
-        (server, Compactor::new(endpoints, shared))
+        (etcd, Compactor::new(endpoints, shared))
     }
 
     #[tokio::test]
     async fn only_an_etcd_that_is_nearly_full_and_that_nobody_compacts_is_compacted() {
-        let (_server, mut compactor) = start().await;
+        let (_etcd, mut compactor) = start().await;
         let url = compactor.endpoints.current().to_string();
         let found = status(&compactor.endpoints, &[url])
             .await
