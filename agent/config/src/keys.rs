@@ -275,7 +275,7 @@ pub const KEYS: &[Key] = &[
     key("garden.notify", Section, "", "Who is told of problems. These keys are never read from etcd."),
     key("garden.notify.webhook", Text, "", "URL that gets each message as JSON. Slack, Discord and ntfy show it.").env("GARDEN_NOTIFY_WEBHOOK"),
     key("garden.notify.command", Text, "", "Shell command that gets each message on its standard input, and a title in `$SUBJECT`.").env("GARDEN_NOTIFY_COMMAND"),
-    key("garden.notify.heartbeat", Text, "", "URL that is requested every minute while clients are served.").env("GARDEN_NOTIFY_HEARTBEAT"),
+    key("garden.notify.heartbeat", Text, "", "URL that is requested once in each doctor_interval while clients are served.").env("GARDEN_NOTIFY_HEARTBEAT"),
     key("garden.notify.check", Flag, "true", "Warn if nobody would be told of a problem.").env("GARDEN_NOTIFY_CHECK"),
     key("garden.backup", Section, "", "Backups, their repository and trial restores."),
 ];

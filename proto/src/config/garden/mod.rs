@@ -205,13 +205,13 @@ settings! {
         quorum_failover: bool = true,
         /// PostgreSQL 17 and later: keep the standbys that may be promoted in `synchronized_standby_slots`, so that no consumer of a failover slot gets ahead of them.
         manage_synchronized_standby_slots: bool = false,
-        /// A member with commits that the leader lacks waits for `gardenctl lost --approve` before it is rewound or reinitialized.
+        /// A member with commits that the leader lacks waits for `gardenctl lost --approve` before it is rewound or automatically reinitialized.
         rewind_needs_approval: bool = false,
         /// A standby that cannot rejoin or has damaged pages is reinitialized automatically, while two other copies run and nothing exists on it alone. A new cluster gets `true`.
         auto_reinit: bool = false,
         /// How long all conditions of `auto_reinit` must hold before it acts. A member waits 144 times as long, a day by default, before its next automatic reinit.
         auto_reinit_after: Millis = Millis(600_000) => "10min",
-        /// Megabytes of diverged WAL that a member saves before it is rewound or reinitialized. With 0 the commits are only counted.
+        /// Megabytes of diverged WAL that a member saves before it is rewound or automatically reinitialized. With 0 the commits are only counted.
         lost_wal_max_mb: u64 = 1024,
         /// Megabytes of WAL that each member copies aside while the archive lacks it, so that a change of leader leaves no gap.
         unarchived_wal_max_mb: u64 = 4096,

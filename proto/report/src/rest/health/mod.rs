@@ -89,7 +89,7 @@ pub const CHECKS: &[Check] = &[
     },
     Check {
         path: "/sync",
-        passes_when: "This member is a synchronous standby.",
+        passes_when: "This member is a synchronous standby, and `synchronous_mode` is not `quorum`.",
         paths: Paths::Exactly(&["/sync", "/synchronous"]),
         filters: Filters::Tags,
         passes: |member| member.is_standby(Duty::Sync),
