@@ -258,7 +258,11 @@ fn put_agent(config: &str, expects_etcd: bool) -> CtlResult<()> {
 
 fn uninstall() -> CtlResult<()> {
     // These units of the package would only report that the others are gone.
-    for unit in [FOLLOW_UNIT.name, "garden-patch.timer"] {
+    for unit in [
+        FOLLOW_UNIT.name,
+        "garden-patch.timer",
+        "garden-preferred.timer",
+    ] {
         if systemd::is_in_use(unit)? {
             systemd::systemctl(&["disable", "--now", unit])?;
         }
