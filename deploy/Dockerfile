@@ -191,8 +191,6 @@ COPY --from=pgmq /pgmq/ /
 ARG PIGSTY=no
 RUN [ "$PIGSTY" != yes ] || bash /usr/local/share/gardenos/add-pigsty "$PG_MAJOR"
 ENV PATH=/usr/lib/postgresql/bin:$PATH LANG=en_US.UTF-8 PATRONICTL_CONFIG_FILE=/etc/gardenos/agent
-# The deployment asks the owner before it keeps the backups on the server.
-ENV GARDEN_BACKUP_SAME_DISK=true
 USER 15432:15432
 WORKDIR /var/lib/postgresql
 VOLUME /var/lib/postgresql/data

@@ -89,6 +89,9 @@ x-postgres: &postgres
   # A clean stop includes a checkpoint, a switchover, and a wait for the standbys to receive the WAL.
   stop_grace_period: 120s
   networks: [control, database]
+  environment:
+    # The deployment asks the owner before it keeps the backups on the server.
+    GARDEN_BACKUP_SAME_DISK: "true"
   shm_size: ${POSTGRES_SHM:-512m}
   # The agent's password file: in memory only.
   tmpfs:

@@ -14,6 +14,7 @@ spec:
         securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
       containers:
       - name: postgres
+        envFrom: [{secretRef: {name: postgres-env}}]
         volumeMounts:
         - {mountPath: /etc/gardenos/passwords, $patch: delete}
         - {name: scripts, mountPath: /gardenos/scripts}
