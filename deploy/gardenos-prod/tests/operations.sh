@@ -72,6 +72,25 @@ new_certificates() {
     none_lost
 }
 
+new_authority() {
+    local n
+    start_writer
+    quietly "$stack/scripts/make-certs" --renew-ca
+    quietly "$stack/scripts/configure"
+    "$stack/scripts/reload"
+    ! "$stack/scripts/make-certs" --renew 2>/dev/null || die "a CA that etcd does not know has signed"
+    for n in 1 2 3; do
+        quietly compose restart "etcd-$n"
+        wait_for 60 "etcd-$n responds" etcd_is_healthy "$n"
+    done
+    finish_writer 5
+    new_certificates
+    # A new connection to etcd shows that it trusts the new certificates.
+    known_to_etcd || die "etcd rejects the new certificates"
+}
+
+etcd_is_healthy() { docker exec "$(container "etcd-$1")" etcdctl --endpoints=https://127.0.0.1:2379 endpoint health >/dev/null 2>&1; }
+
 served() {
     local port
     for port in 8008 8009 8010; do

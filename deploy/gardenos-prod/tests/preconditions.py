@@ -28,7 +28,10 @@ case $* in
         ;;
     */primary) [[ $2 == *postgres-1* ]] ;;
     */cluster) sed 's/.*/"state": "streaming"/' "$HOME/streaming" ;;
+    *reset-admin-password*) cat >"$HOME/grafana" ;;
+    'exec -i'*psql*) cat >/dev/null ;;
     exec*) ! is_dead "$2" ;;
+    *State.StartedAt*) cat "$HOME/started-${4#gardenos-}" ;;
     'ps -q'*) [[ $* =~ auth|rest|storage ]] || { is_dead "$*" && [[ $* == *status=running* ]]; } || echo id ;;
     'volume ls'*) echo volume ;;
     'volume inspect'*) echo "$HOME/${5##*_}" ;;
@@ -155,6 +158,34 @@ class Preconditions(unittest.TestCase):
         self.assertIn("ca.key is missing", self.script("make-certs", 1))
         self.assertTrue(self.files(self.stack / "certs") == before)
         self.script("make-certs --renew-ca", 0)
+
+    def test_a_new_authority_signs_only_when_etcd_trusts_it(self):
+        def started(seconds, *services):
+            for service in services:
+                (self.home / f"started-{service}-prod").write_text(time.strftime("%FT%TZ", time.gmtime(time.time() + seconds)))
+
+        def served():
+            return {path: path.read_bytes() for path in self.stack.glob("certs/*/server.crt")}
+
+        others = ["etcd-1", "etcd-3", "prometheus", "postgres-exporter-1", "postgres-exporter-2", "postgres-exporter-3", "meta"]
+        self.script("make-certs", 0)
+        started(-60, "etcd-2", *others)
+        self.script("make-certs --renew", 0)
+        before = served()
+        self.script("make-certs --renew-ca", 0)
+        self.assertTrue(served() == before)
+        self.assertEqual((self.stack / "certs/etcd-2/ca.crt").read_text().count("BEGIN"), 2)
+        started(60, *others)
+        self.assertIn(": etcd-2. ", self.script("make-certs --renew", 1))
+        self.assertTrue(served() == before)
+        started(60, "etcd-2")
+        self.script("make-certs --renew", 0)
+        subprocess.run(["openssl", "verify", "-CAfile", self.stack / "certs/ca/current.crt", *served()], check=True, capture_output=True)
+
+    def test_a_rotation_changes_the_password_that_grafana_has_stored(self):
+        self.script("prepare", 0)
+        self.script("rotate-secrets", 0)
+        self.assertIn(f"GRAFANA_PASSWORD={(self.home / 'grafana').read_text().strip()}\n", (self.stack / ".env.production").read_text())
 
     def test_the_backup_of_the_files_leaves_room(self):
         files, backups = self.home / "storage-data", self.home / "backups"
