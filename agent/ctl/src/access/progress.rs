@@ -61,7 +61,15 @@ impl Progress {
         }
     }
 
-    /// Removes the line of [`Self::show`].
+    /// Shows what these members are doing, once the wait has become noticeable.
+    pub fn show_members(&self, states: &[(String, MemberReport)]) {
+        let since = self.since.elapsed();
+        if self.shown && since >= STEP {
+            write_line(&format!("\r\x1b[K{}", line(&self.what, since, states)));
+        }
+    }
+
+    /// Removes the line.
     pub fn clear(&self) {
         if self.shown {
             write_line("\r\x1b[K");
@@ -89,9 +97,7 @@ impl Progress {
                     write_line("\r\x1b[K");
                     return done;
                 }
-                states = next => {
-                    write_line(&format!("\r\x1b[K{}", line(&self.what, self.since.elapsed(), &states)));
-                }
+                states = next => self.show_members(&states),
             }
         }
     }

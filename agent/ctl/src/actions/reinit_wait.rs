@@ -10,69 +10,81 @@ use crate::say;
 use garden_report::rest::MemberReport;
 use hyper::Method;
 use proto::dcs::PgState;
-use std::collections::BTreeMap;
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
 
-/// Interval between status requests to a member that is being reinitialized.
-const REINIT_POLL: Duration = Duration::from_secs(2);
+/// The shortest and the longest interval between two status requests. In between, it is a fiftieth of the time so far.
+const POLL: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
-/// A clone that has not begun after this many requests is considered failed.
-const REINIT_LOOKS: u32 = 15;
+/// For this long after the request, a member that has not been seen busy may still run with its old data.
+const MAY_BE_OLD: Duration = Duration::from_secs(2);
 
-/// Without a terminal, the progress is printed once in this many requests.
-const PRINT_EVERY: u32 = 5;
+/// A clone that has not begun after this time is considered failed.
+const IDLE_LIMIT: Duration = Duration::from_secs(30);
 
-/// Waits until each member runs with its new data. The state alone is not sufficient: for a moment
-/// after the request PostgreSQL still runs with the old data.
+/// Without a terminal, the progress is printed at this interval.
+const PRINT_EVERY: Duration = Duration::from_secs(10);
+
+/// Waits until each member runs with its new data.
 pub async fn wait_for_copies(session: &Session, mut waiting: Vec<Chosen<'_>>) -> CtlResult<()> {
     let progress = Progress::start(String::from("copying"));
-    let (mut idle, mut round, mut failures) = (0, 0_u32, BTreeMap::new());
+    let began = Instant::now();
+    let (mut last_busy, mut printed) = (began, began);
+    let (mut seen_busy, mut failures) = (BTreeSet::new(), BTreeMap::new());
     while !waiting.is_empty() {
-        let pause = tokio::time::sleep(REINIT_POLL);
-        progress.during(session, &waiting, pause).await;
-        let mut still = Vec::new();
-        let mut busy = false;
-        round = round.wrapping_add(1);
+        tokio::time::sleep((began.elapsed() / 50).clamp(POLL.0, POLL.1)).await;
+        let prints = !progress.is_shown() && printed.elapsed() >= PRINT_EVERY;
+        if prints {
+            printed = Instant::now();
+        }
+        let (mut still, mut states) = (Vec::new(), Vec::new());
         for (name, record) in waiting {
+            let is_current = seen_busy.contains(name) || began.elapsed() >= MAY_BE_OLD;
             // Patroni responds to this path with its status document.
-            let answer = session
-                .demand(name, record, Method::GET, "garden", None)
-                .await?;
+            let answer = session.demand(name, record, Method::GET, "garden", None);
+            let answer = answer.await.inspect_err(|_| progress.clear())?;
             let document = requests::report(&answer).unwrap_or_default();
             let copy = copy_of(&document);
             if let Some(failure) =
                 failed_attempt(&document).filter(|_| !matches!(copy, Copy::Done | Copy::Failed(_)))
                 && failures.insert(name, failure.clone()).as_ref() != Some(&failure)
             {
+                progress.clear();
                 console::note(&format!("{name}: {failure}"));
             }
-            if let Some(copying) = document
-                .progress
-                .as_ref()
-                .filter(|copying| copying.failure.is_none())
-                && !progress.is_shown()
-                && round % PRINT_EVERY == 0
+            if let Some(copying) = &document.progress
+                && copying.failure.is_none()
+                && prints
             {
                 console::note(&format!("{name}: {copying}"));
             }
             match copy {
-                Copy::Done => say!("Reinitialize is completed on: {name}"),
                 Copy::Busy => {
-                    busy = true;
-                    still.push((name, record));
+                    seen_busy.insert(name);
+                    last_busy = Instant::now();
                 }
-                Copy::Idle(_) if idle < REINIT_LOOKS => still.push((name, record)),
+                _ if !is_current => {}
+                Copy::Done => {
+                    progress.clear();
+                    say!("Reinitialize is completed on: {name}");
+                    continue;
+                }
+                Copy::Idle(_) if last_busy.elapsed() < IDLE_LIMIT => {}
                 Copy::Idle(why) | Copy::Failed(why) => {
+                    progress.clear();
                     return says(
                         format!("reinitialize has not completed on {name}: {why}"),
                         format!("`gardenctl explain {name}` and the log of its agent say why"),
                     );
                 }
             }
+            still.push((name, record));
+            states.push((name.to_string(), document));
         }
+        progress.show_members(&states);
         waiting = still;
-        idle = if busy { 0 } else { idle + 1 };
     }
+    progress.clear();
     Ok(())
 }
 

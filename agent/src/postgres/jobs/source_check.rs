@@ -27,6 +27,9 @@ const ROOM_LIMIT: Duration = Duration::from_secs(30);
 /// The source needs a moment to free the WAL sender of a session that was closed.
 const SENDER_EXIT: Duration = Duration::from_millis(200);
 
+/// Two WAL senders for `pg_basebackup`, and three for closed sessions that are no longer listed, but not yet gone.
+const SPARE_SENDERS: u32 = 5;
+
 /// What retains the WAL while `pg_basebackup` streams it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Slot {
@@ -55,7 +58,7 @@ pub(super) async fn run(
         if methods.contains(&ReplicaMethod::Basebackup) {
             let room = timeout(ROOM_LIMIT, has_room(job, source)).await;
             room.unwrap_or_else(|_| Err("it does not respond".into()))?;
-            tokio::time::sleep(SENDER_EXIT).await;
+            let_senders_exit(job, source).await;
         }
         trial_backup::run(job, source, by).await
     };
@@ -78,8 +81,19 @@ pub(super) async fn slot_option(job: &JobCx, source: &Upstream) -> Option<&'stat
     };
     let found = job.cancel.run_until_cancelled(timeout(ROOM_LIMIT, ask));
     let found = found.await?.ok()?;
-    tokio::time::sleep(SENDER_EXIT).await;
+    let_senders_exit(job, source).await;
     (found? == Slot::Own).then_some("--no-slot")
+}
+
+/// Gives the sessions that were just closed time to end, unless `source` has enough WAL senders without theirs.
+async fn let_senders_exit(job: &JobCx, source: &Upstream) {
+    let query = format!(
+        "SELECT 1 FROM pg_catalog.pg_stat_replication HAVING pg_catalog.count(*) + {SPARE_SENDERS} \
+         <= pg_catalog.current_setting('max_wal_senders')::int"
+    );
+    if timeout(SENDER_EXIT, finds_a_row(job, source, &query)).await != Ok(true) {
+        tokio::time::sleep(SENDER_EXIT).await;
+    }
 }
 
 fn can_run(method: &ReplicaMethod) -> bool {
@@ -95,7 +109,7 @@ async fn has_room(job: &JobCx, source: &Upstream) -> Result<(), String> {
     let login = async || connect::replication(job.ctx(), source, Role::Replication).await;
     let first = login().await.map_err(|err| chain(&err))?;
     slot(job, source, &first).await?;
-    tokio::time::sleep(SENDER_EXIT).await;
+    let_senders_exit(job, source).await;
     match login().await {
         Ok(_) => Ok(()),
         Err(ConnectError::Full(_)) if frees_a_sender(job, source).await => Ok(()),
@@ -150,8 +164,12 @@ async fn retains_wal(job: &JobCx, source: &Upstream, slot: &str) -> bool {
          WHERE slot_name = {} AND slot_type = 'physical' AND wal_status IN ('reserved', 'extended')",
         literal(slot)
     );
+    finds_a_row(job, source, &query).await
+}
+
+async fn finds_a_row(job: &JobCx, source: &Upstream, query: &str) -> bool {
     let Ok(sql) = RemoteSql::open(job.ctx(), source).await else {
         return false;
     };
-    matches!(sql.value(&query).await, Ok(Some(_)))
+    matches!(sql.value(query).await, Ok(Some(_)))
 }

@@ -500,6 +500,11 @@ async fn reinit_waits_until_the_clone_is_done() {
     );
     let mut asked = stage.agents.asked();
     asked.retain(|request| !request.ends_with(" GET /patroni"));
+    let looks = asked
+        .iter()
+        .filter(|request| request.contains("GET /garden"));
+    assert!(looks.count() > 1, "the old data was taken for the new");
+    asked.dedup();
     assert_eq!(
         asked,
         [
