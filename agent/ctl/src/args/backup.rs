@@ -30,7 +30,7 @@ pub enum BackupAction {
         #[arg(long, conflicts_with = "format")]
         check: bool,
     },
-    /// Restore the backups into a temporary copy, check it, and wait for the result
+    /// Restore a backup into a temporary copy, check it, and wait for the result
     Verify {
         #[command(flatten)]
         cluster: OneCluster,

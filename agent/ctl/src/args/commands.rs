@@ -51,7 +51,7 @@ pub struct Dsn {
     /// List all members, so that libpq finds one with the role, also after a failover
     #[arg(long, conflicts_with = "member")]
     pub all_hosts: bool,
-    /// List all members in this driver's format, with timeouts that end connections to a lost member, or say that it needs HAProxy
+    /// List all members, with timeouts, in the format of this driver (the last three are refused, because they need HAProxy)
     #[arg(long, value_enum, conflicts_with = "member")]
     pub driver: Option<Driver>,
 }
@@ -222,7 +222,7 @@ pub struct Switchover {
     /// Schedule the switchover for this time, for example 2031-01-05T03:00 or 'sunday 03:00'
     #[arg(long, value_name = "TIMESTAMP")]
     pub scheduled: Option<String>,
-    /// Prepare with only one checkpoint, and proceed even if an open transaction prevents pausing the PgBouncers in garden.poolers
+    /// Prepare with only one checkpoint, and proceed even if the PgBouncers in garden.poolers cannot be paused, an HAProxy lacks the candidate, or the leader would not start again
     #[arg(long)]
     pub now: bool,
     /// Proceed even if the candidate has no copy of a logical replication slot, whose consumer then loses changes
@@ -258,7 +258,7 @@ pub struct Failover {
 pub struct Flush {
     /// Name of the cluster
     pub cluster_name: String,
-    /// Members, then what to cancel: restart, switchover, or archive-gap (the report of a gap, after a new backup)
+    /// What to cancel: restart, switchover, or archive-gap (the report of a gap, after a new backup). The members and --role apply only to restart
     #[arg(
         required = true,
         value_name = "MEMBER... restart|switchover|archive-gap"
@@ -279,7 +279,7 @@ pub struct Pause {
     pub cluster_name: Option<String>,
     #[command(flatten)]
     pub group: Group,
-    /// Wait until all members have applied the change
+    /// Wait up to about loop_wait for the members to apply the change
     #[arg(long)]
     pub wait: bool,
 }
@@ -288,7 +288,7 @@ pub struct Pause {
 pub struct Resume {
     #[command(flatten)]
     pub pause: Pause,
-    /// Resume although the leader's agent is down or lacks etcd. You confirm that its PostgreSQL is down and stays down
+    /// Resume although the leader's agent is down or cannot reach etcd. You confirm that its PostgreSQL is down and stays down
     #[arg(long)]
     pub old_primary_is_down: bool,
 }
@@ -308,16 +308,16 @@ pub struct EditConfig {
     /// Set a parameter of PostgreSQL, for example work_mem=64MB. null removes it
     #[arg(short, long, value_name = "NAME=VALUE", allow_hyphen_values = true)]
     pub pg: Vec<String>,
-    /// Merge the keys of a YAML file; - is standard input
+    /// Merge the keys of a YAML file; - is standard input, and needs --force
     #[arg(long, value_name = "FILE", allow_hyphen_values = true)]
     pub apply: Option<String>,
-    /// Replace the whole configuration with a YAML file; - is standard input
+    /// Replace the whole configuration with a YAML file; - is standard input, and needs --force
     #[arg(long, value_name = "FILE", allow_hyphen_values = true)]
     pub replace: Option<String>,
     /// Do not ask for confirmation
     #[arg(long)]
     pub force: bool,
-    /// Store a value that this version finds invalid, as for a newer agent
+    /// Store a value that this version finds invalid, as for a newer agent. Invalid access rules and backup settings are still refused
     #[arg(long)]
     pub allow_invalid: bool,
 }
@@ -443,7 +443,7 @@ pub struct Timeline {
     /// Entries to read from the journal of each member
     #[arg(long, default_value_t = 500)]
     pub limit: u32,
-    /// Also show every decision of every member
+    /// Also show all decisions of the members during that change
     #[arg(long)]
     pub all: bool,
 }

@@ -28,10 +28,10 @@ pub struct Roll {
     /// Run ANALYZE in all databases at the end, because a new primary has lost the counters of autovacuum
     #[arg(long)]
     pub analyze: bool,
-    /// How long a standby fails the check /replica before its restart
+    /// The minimum time for which a standby fails the check /replica before its restart
     #[arg(long, value_name = "SECONDS", default_value_t = 3, value_parser = super::values::seconds(0..=proto::config::SECONDS_MAX))]
     pub drain: u64,
-    /// How long a member may take to start, and then to make progress in catching up
+    /// How long a standby may take to start, and how long to wait for a healthy cluster while no standby makes progress
     #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = super::values::seconds(1..=3000))]
     pub timeout: u64,
     #[command(flatten)]

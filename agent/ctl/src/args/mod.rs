@@ -51,7 +51,7 @@ pub struct Global {
     /// /etc/garden-agent or /etc/patroni
     #[arg(short = 'c', long, env = "PATRONICTL_CONFIG_FILE", value_name = "PATH")]
     pub config_file: Option<PathBuf>,
-    /// Use this etcd instead of the configured one: [etcd3://][host][:port][/namespace]
+    /// Use this etcd instead of the configured one, without its TLS files and login: [etcd3://][host][:port][/namespace]
     #[arg(
         short = 'd',
         long = "dcs-url",
@@ -103,7 +103,7 @@ pub enum Command {
         after_help = "Examples:\n  gardenctl roll --dry-run\n  gardenctl roll demo --all --force"
     )]
     Roll(Roll),
-    /// Restart what updates have outdated on this host, or reboot it, when the other hosts can continue
+    /// After a package update, restart this host's services or reboot it. The hosts take turns
     #[command(after_help = "Examples:\n  gardenctl patch\n  gardenctl patch --reboot")]
     Patch(Patch),
     /// Upgrade PostgreSQL to a new major version, with a way back
@@ -158,7 +158,7 @@ pub enum Command {
     /// Show the history of failovers and switchovers
     #[command(after_help = "Example:\n  gardenctl history")]
     History(History),
-    /// Show the versions of this program and of the members
+    /// Show the version of this program and, if a cluster is named, those of its members
     #[command(after_help = "Example:\n  gardenctl version demo")]
     Version(Version),
     /// Prepare a new cluster, or the restore of a lost one: its secrets, and a bundle for each host
@@ -250,7 +250,7 @@ pub enum Command {
         after_help = "Examples:\n  gardenctl doctor\n  gardenctl doctor --all\n  gardenctl doctor --commits"
     )]
     Doctor(Doctor),
-    /// Release the space that each member holds back, so that a table can be dropped from full disks
+    /// Release the reserved disk space on the members whose disks are nearly full, so that a table can be dropped
     #[command(after_help = "Example:\n  gardenctl release-reserve")]
     ReleaseReserve(ReleaseReserve),
     /// Make the members send a test message and a heartbeat to the receivers in garden.notify
@@ -276,7 +276,7 @@ pub enum Command {
 /// `--group`, which every command takes.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Group {
-    /// Citus group
+    /// Citus group of a cluster that runs Patroni
     #[arg(long, value_name = "N")]
     pub group: Option<i64>,
 }

@@ -4,10 +4,10 @@ use clap::Args;
 
 #[derive(Clone, Debug, Args)]
 pub struct Patch {
-    /// Reboot this host, instead of restarting what is outdated
+    /// Reboot this host, instead of restarting the services that still use replaced files
     #[arg(long)]
     pub reboot: bool,
-    /// Reboot only if an update has asked for it, by creating /run/reboot-required
+    /// Reboot if an update has created /run/reboot-required, and otherwise only restart services
     #[arg(long, conflicts_with = "reboot")]
     pub reboot_if_required: bool,
     /// Proceed even if writes stop meanwhile, as in a cluster of one or two hosts
@@ -16,7 +16,7 @@ pub struct Patch {
     /// Do not wait for the readers of a standby, and terminate transactions that prevent pausing PgBouncer
     #[arg(long)]
     pub now: bool,
-    /// How long to wait for the turn, and after each step for a healthy cluster
+    /// How long to wait for this host's turn, and after each step for a healthy cluster
     #[arg(long, value_name = "SECONDS", default_value_t = 3600, value_parser = super::values::seconds(1..=604_800))]
     pub timeout: u64,
     /// Only end the turn of this member, whose command was interrupted. Works on any machine

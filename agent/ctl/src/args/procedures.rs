@@ -10,10 +10,10 @@ use std::path::PathBuf;
 pub struct Course {
     /// Cluster. Default: scope in the configuration
     pub cluster_name: Option<String>,
-    /// Run all checks and print the plan, but change nothing
+    /// Check whether the command can begin and print the plan, but change no data
     #[arg(long, visible_alias = "check", conflicts_with_all = ["back", "finish"])]
     pub dry_run: bool,
-    /// Cancel, or return to the old data
+    /// Cancel, or return to the old data, which gives up the writes on the new data
     #[arg(long, conflicts_with = "finish")]
     pub back: bool,
     /// Remove the data that was set aside. There is no way back afterwards
@@ -67,7 +67,7 @@ pub struct Restore {
     /// If no sound backup reaches the target, use a damaged one, and keep its damaged pages
     #[arg(long, conflicts_with_all = ["back", "finish"])]
     pub accept_damage: bool,
-    /// The member that restores the backup, and then leads. Default: the leader; with --copy, a standby
+    /// The member that restores the backup, and then leads. Default: the leader; with --copy, a standby if one runs
     #[arg(long, value_name = "NAME")]
     pub member: Option<String>,
     /// In strict mode: the leader alone acknowledges commits until a standby has been cloned. Otherwise they wait

@@ -64,7 +64,7 @@ pub struct Rebuild {
     /// Confirm that no host of the old cluster can start again. The new cluster takes its backups over
     #[arg(long, requires = "source")]
     pub old_cluster_is_gone: bool,
-    /// Restore beside the old cluster. The copy only reads the backups, and runs no job, subscription or message
+    /// Restore beside the old cluster. The copy only reads the backups, runs no job or subscription, and sends no message
     #[arg(long, requires = "source", conflicts_with_all = ["old_cluster_is_gone"])]
     pub rehearsal: bool,
     /// Keep the commits up to this time. Default: all that were archived
@@ -171,7 +171,7 @@ pub struct Install {
     /// This host's directory from make-certs. Enables TLS for the other options
     #[arg(long, value_name = "DIR")]
     pub certs: Option<PathBuf>,
-    /// The agent, with this patroni.yml
+    /// The agent, with this patroni.yml. A file that is already installed is kept
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// The member NAME of etcd. MEMBERS is a list such as node1=10.0.0.1,node2=10.0.0.2,node3=10.0.0.3
