@@ -191,7 +191,7 @@ settings! {
     /// The dynamic `garden` section: the lease and failover settings of a cluster in which every member runs
     /// garden-agent. All times follow from `patience`, and `fence_ms` lengthens the takeover wait.
     NativeConfig {
-        /// A shorter stall of the leader or of its network has no effect. From 1s to 5min. Determines the lease and the takeover wait. With 4s or more, a silent leader with asynchronous commits gets at least `ttl - loop_wait`.
+        /// A shorter stall of the leader or of its network causes no failover. From 1s to 5min. Determines the lease and the takeover wait. With 4s or more, a silent leader with asynchronous commits gets at least `ttl - loop_wait`.
         patience: Millis = DEFAULT_PATIENCE => "4s",
         /// A healthy standby takes over from a primary that has been unable to write or to accept sessions for this long. 0 switches that off.
         primary_stall_timeout: Millis = Millis(30_000) => "ttl",
@@ -207,7 +207,7 @@ settings! {
         manage_synchronized_standby_slots: bool = false,
         /// A member with commits that the leader lacks waits for `gardenctl lost --approve` before it is rewound or automatically reinitialized.
         rewind_needs_approval: bool = false,
-        /// A standby that cannot rejoin or has damaged pages is reinitialized automatically, while two other copies run and nothing exists on it alone. A new cluster gets `true`.
+        /// A standby that cannot rejoin or has damaged pages is reinitialized automatically, if the primary and another standby run, and no WAL exists on that standby alone. Does not apply in pause, in a standby cluster, or to a delayed standby. A new cluster gets `true`.
         auto_reinit: bool = false,
         /// How long all conditions of `auto_reinit` must hold before it acts. A member waits 144 times as long, a day by default, before its next automatic reinit.
         auto_reinit_after: Millis = Millis(600_000) => "10min",
