@@ -163,7 +163,7 @@ fn server_part(page: &mut Page, published: &Published) {
     let running = shown_state(published) == PgState::Running.as_str();
     page.flag(
         "patroni_postgres_running",
-        "1 while PostgreSQL accepts connections.",
+        "1 while PostgreSQL runs and responds to the agent.",
         running,
     );
     let started = sample(published).map(|s| s.postmaster_start_time.as_str());
@@ -238,12 +238,12 @@ fn standby_part(page: &mut Page, sample: Option<&SqlSample>) {
         let state = replication_state(sample);
         page.flag(
             "patroni_postgres_streaming",
-            "1 while PostgreSQL streams from its primary.",
+            "1 while this standby streams WAL from another server.",
             state == Some(ReplicationState::Streaming),
         );
         page.flag(
             "patroni_postgres_in_archive_recovery",
-            "1 while PostgreSQL replays from the archive.",
+            "1 while this standby has a restore_command and does not stream.",
             state == Some(ReplicationState::InArchiveRecovery),
         );
     }
@@ -266,12 +266,12 @@ fn cluster_part(page: &mut Page, published: &Published, failsafe_member: bool) {
     );
     page.flag(
         "patroni_cluster_unlocked",
-        "1 while no member holds the leader lock.",
+        "1 while the leader key is missing, or this member has no copy of the keys in etcd.",
         cluster_unlocked(published),
     );
     page.flag(
         "patroni_failsafe_mode_is_active",
-        "1 while failsafe mode keeps the primary in service without etcd.",
+        "1 while this member cannot reach etcd, and either leads by failsafe mode or has agreed that the leader does.",
         published.failsafe_active,
     );
     page.flag(
@@ -314,7 +314,7 @@ fn cluster_part(page: &mut Page, published: &Published, failsafe_member: bool) {
     page.head(
         "gauge",
         "patroni_postgres_state",
-        "State of PostgreSQL as a number, -1 when it does not answer.",
+        "State of PostgreSQL as a number, -1 when it runs but does not respond.",
         &format!("# Values: {}\n", values.join(", ")),
     );
     let labels = page.labels.clone();
@@ -333,7 +333,7 @@ fn own_part(page: &mut Page, published: &Published, now: MonoTime) {
         .map_or(0.0, |until| now.until(until).as_secs_f64());
     page.gauge(
         "garden_agent_lease_remaining_seconds",
-        "Seconds until the lease of this leader ends; 0 if it is not the leader.",
+        "Seconds until the lease of this leader ends; 0 if it is not the leader, or is stopping PostgreSQL.",
         left,
     );
     page.flag(
@@ -343,12 +343,12 @@ fn own_part(page: &mut Page, published: &Published, now: MonoTime) {
     );
     page.flag(
         "garden_agent_held_back",
-        "1 while this leader fails the checks for the primary because recovered WAL has not reached the standbys, or because its data is unusable or outdated.",
+        "1 while this leader fails the checks for the primary because recovered WAL has not reached the standbys, its WAL is being advanced for logical slots, or its data is unusable or outdated.",
         published.unready.is_some(),
     );
     page.flag(
         "garden_agent_job_running",
-        "1 while this member starts, stops, clones or rewinds PostgreSQL.",
+        "1 while this member runs a job, such as a start, a stop, a promotion, a clone or a rewind.",
         published.job.is_some(),
     );
     page.flag(
@@ -374,12 +374,12 @@ fn own_part(page: &mut Page, published: &Published, now: MonoTime) {
     let record = published.view.as_ref().and_then(|v| v.record.as_ref());
     page.gauge(
         "garden_agent_epoch",
-        "Number of the current leadership, from the lease record; 0 if there has never been one.",
+        "Number of the current leadership, from the lease record; 0 if this member sees no such record.",
         record.map_or(0, |entry| entry.record.epoch.0),
     );
     page.flag(
         "garden_agent_record_lease",
-        "1 while the leader holds the lease record, 0 while only the leader key counts, as with Patroni.",
+        "1 while the lease record is the leader lock, 0 while only the leader key counts, as with Patroni.",
         published
             .view
             .as_ref()
@@ -417,7 +417,7 @@ fn diagnosis_part(page: &mut Page, published: &Published, now: MonoTime) {
 fn health_part(page: &mut Page, published: &Published) {
     page.flag(
         "garden_agent_commits_without_standby",
-        "1 while synchronous mode is on and this primary acknowledges commits without a standby.",
+        "1 while synchronous mode is on and this primary acknowledges commits without a standby; 0 in a cluster of one member.",
         published.commits_alone(),
     );
     page.flag(
