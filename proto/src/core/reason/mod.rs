@@ -155,7 +155,7 @@ reasons! {
     DataUnreadable { why: String } = "data-unreadable", "the data directory cannot be used: {why}";
     /// This member was the leader, and its data directory is lost. Another member can take over.
     ReleasedForData = "release-no-data", "released leader key voluntarily: the data directory is empty, unreadable or incomplete";
-    /// The data directory belongs to another cluster: a wrong `scope`, or a wrong directory.
+    /// The data directory belongs to another cluster: a wrong `scope`, or a wrong directory. The agent exits, unless the cluster is paused.
     ForeignSystem { ours: String, cluster: String } = "foreign-system",
         "system ID mismatch, this node has {ours} but the cluster is {cluster}: not touching either";
     /// etcd has not responded since the agent started, and no leader is known to continue without it.
@@ -174,7 +174,7 @@ reasons! {
     /// The etcd servers were started separately, or an address belongs to another etcd. Each member could create its own database.
     EtcdSplit { addresses: String } = "etcd-split",
         "no cluster is created, because the addresses in section etcd3 are not one etcd cluster: {addresses}";
-    /// The data directory is empty, and there is no leader to clone from.
+    /// The data directory is empty, and this member knows of no running leader to clone from.
     WaitLeader = "wait-leader", "waiting for leader to bootstrap";
     /// This member has released the lock in a switchover, and the new leader has not taken it yet. Or the agent delays its exit, so that it can resume the poolers that it has paused.
     WaitSuccessor = "wait-successor", "waiting for another member to take over as the leader";
@@ -186,7 +186,7 @@ reasons! {
     Bootstrap = "bootstrap", "bootstrapping a new cluster";
     /// The new cluster runs, and its identifier and settings are written to etcd.
     FinishBootstrap = "bootstrap-finish", "initialized a new cluster: writing its keys";
-    /// The new cluster could not be created. Its files are kept in `DATA_DIR.failed`.
+    /// The new cluster could not be created. Its files are kept in `DATA_DIR.failed`, except those of `garden-agent clone`.
     BootstrapFailed { why: String } = "bootstrap-failed", "failed to bootstrap: {why}";
     /// The data directory is empty and is cloned from another member.
     Clone { source: String } = "clone", "trying to bootstrap from {source}";
@@ -202,7 +202,7 @@ reasons! {
     RecoverPrimary = "recover-primary", "PostgreSQL of the leader is not running: starting it as the primary";
     /// The leader's PostgreSQL crashed. If no standby could take over, it is started again here.
     CrashAsk = "crash-ask", "PostgreSQL crashed on the leader: checking whether a standby can take over";
-    /// The leader's PostgreSQL crashed, and a standby that has every commit takes over faster than a recovery would end.
+    /// The leader's PostgreSQL crashed, and a standby takes over without waiting for its recovery. That needs synchronous commits, or `primary_start_timeout: 0`.
     CrashFailover { candidate: String } = "crash-failover", "PostgreSQL crashed on the leader: releasing the leader key, {candidate} can take over";
     /// This member leads and its PostgreSQL was down. It first recovers, and is then promoted.
     StartForPromotion = "start-for-promotion", "starting as a standby to recover, promotion follows";
@@ -216,7 +216,7 @@ reasons! {
     CopyBackoff { failed: u32 } = "wait-copy", "cloning has failed {failed} times: waiting before the next attempt";
     /// The leader's PostgreSQL has repeatedly failed to start or to be promoted, or was just rewound and needs WAL from another member. Another member can take over.
     ReleasedForStart = "release-start", "released leader key voluntarily: PostgreSQL could not be started or promoted";
-    /// PostgreSQL recovers, or waits for its `restore_command`. Its own log shows the progress.
+    /// PostgreSQL runs but does not respond to the agent, mostly because it recovers or waits for its `restore_command`. Its own log shows the progress.
     Starting = "starting", "PostgreSQL is still starting up";
     /// The leader's PostgreSQL has been recovering for longer than `primary_start_timeout`, and another member can take over.
     StartTooSlow { took: Duration } = "start-too-slow", "PostgreSQL has been starting for {took}: stepping down";
@@ -224,7 +224,7 @@ reasons! {
     PausedDown = "paused-down", "PAUSE: PostgreSQL is not running";
 
     // This member leads.
-    /// All is well: this member leads, and its PostgreSQL is the primary.
+    /// This member leads, and its PostgreSQL is the primary.
     Leading { me: MemberName } = "leading", "no action. I am ({me}), the leader with the lock";
     /// The agent was restarted on the leader, or has lost its etcd lease, and tries to remain the leader.
     Inherit = "inherit", "the leader key still names this member: reclaiming the leader lock";
@@ -283,7 +283,7 @@ reasons! {
     // There is no leader.
     /// There is no leader. The members compare their WAL positions.
     AskPeers = "race-ask", "the leader lock is free: asking the other members for their WAL positions";
-    /// There is no leader, and this member may take over: no eligible member has more WAL.
+    /// There is no leader, and this member has won the election.
     Claim { verdict: Verdict } = "race-claim", "trying to acquire the leader lock: {verdict}";
     /// A switchover or failover names this member, so it takes over.
     ClaimAsCandidate = "race-candidate", "trying to acquire the leader lock: named as the candidate";
@@ -293,7 +293,7 @@ reasons! {
     NotAllowed { why: String; cause } = "race-not-allowed", "following a different leader because I am not allowed to promote ({why})";
     /// A switchover or failover names another member, which takes over.
     LeaveToCandidate { candidate: MemberName } = "race-leave", "leaving the leader lock to {candidate}, the candidate of the switchover or failover";
-    /// `primary_race_backoff` is set, and WAL still arrives from the old primary.
+    /// This standby waits for up to `primary_race_backoff` before the election, in case the old primary still runs.
     RaceBackoff = "race-backoff", "wal position moved since last heart beat loop: the old primary may be alive, waiting";
     /// There is no leader. A synchronous standby disconnects from the last one before it votes, so that the old primary can acknowledge no further commit.
     VoterDisconnects = "race-disconnect", "disconnecting from the last leader before the election";
@@ -308,7 +308,7 @@ reasons! {
     PausedFree = "paused-free", "PAUSE: no action. No leader, and no member is promoted while the cluster is paused";
 
     // This member follows.
-    /// All is well: this member is a standby of the leader.
+    /// This member is a standby of the leader. If it does not stream, `gardenctl explain` shows why.
     Following { me: MemberName, leader: MemberName } = "following", "no action. I am ({me}), a secondary, and following a leader ({leader})";
     /// etcd is unavailable. A standby continues unchanged.
     FollowingBlind = "following-blind", "DCS is not accessible: PostgreSQL keeps its role";
@@ -334,7 +334,7 @@ reasons! {
     AutoReinit { why: String, lasted: Duration } = "auto-reinit", "reinitializing automatically, because {why} (this has lasted {lasted})";
     /// An operator has requested that this member is reinitialized.
     Reinitialize = "reinitialize", "reinitialize requested";
-    /// All is well: this member leads a standby cluster, and follows the remote primary.
+    /// This member leads a standby cluster, and follows the remote primary.
     StandbyLeading { me: MemberName } = "standby-leading", "no action. I am ({me}), the standby leader with the lock";
     /// The cluster is paused, and another member leads. The local PostgreSQL is a standby, or a primary that is not demoted during the pause.
     PausedFollowing { me: MemberName } = "paused-following", "PAUSE: no action. I am ({me}), a member without the leader lock";
