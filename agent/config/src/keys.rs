@@ -249,7 +249,7 @@ pub const KEYS: &[Key] = &[
     key("postgresql.callbacks.on_role_change", Text, "", "PostgreSQL was promoted or demoted."),
     key("postgresql.pre_promote", Text, "", "Command that runs before a promotion; if it fails, there is no promotion."),
     key("postgresql.before_stop", Text, "", "Command that runs before PostgreSQL is stopped."),
-    key("postgresql.pg_ctl_timeout", Amount, "60", "Seconds without progress after which a shutdown becomes an immediate one, and the time limit of before_stop. For the start of a primary, see primary_start_timeout."),
+    key("postgresql.pg_ctl_timeout", Amount, "60", "Seconds without progress after which the agent may make a shutdown an immediate one, and the time limit of before_stop. For the start of a primary, see primary_start_timeout."),
     key("postgresql.use_slots", Flag, "true", "Ignored here: it belongs to the dynamic configuration."),
     key("postgresql.use_unix_socket", Flag, "false", "Connect to the local PostgreSQL by Unix socket."),
     key("postgresql.use_unix_socket_repl", Flag, "false", "Ignored. The agent opens no local replication connection."),

@@ -157,7 +157,7 @@ fn server_part(page: &mut Page, published: &Published) {
     let version = version_number(&published.settings.version);
     page.gauge(
         "patroni_version",
-        "Version as a number, two digits for each part.",
+        "The version of Patroni that this agent is compatible with, as a number with two digits for each part.",
         version,
     );
     let running = shown_state(published) == PgState::Running.as_str();

@@ -137,7 +137,7 @@ report! {
     auto_reinit_ms: i64 = "integer",
     /// For how many seconds commits have waited for standbys.
     commits_wait_seconds: u64 = "integer",
-    /// True if synchronous mode is on, and this primary acknowledges commits without a standby; 0 in a cluster of one member.
+    /// True if synchronous mode is on, and this primary acknowledges commits without a standby.
     commits_without_standby: bool = "boolean",
     /// The longest stall of this agent or of its lease since the agent started, in milliseconds.
     longest_stall_ms: u64 = "integer",
