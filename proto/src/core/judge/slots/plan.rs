@@ -1,5 +1,6 @@
 //! Turns the wanted slots into operations that create, advance and drop slots.
 
+use super::owner::is_ignored;
 use super::{Owner, SlotInput, SlotKind, Use, WantedSlot, lasting, owner, wanted};
 use crate::core::seen::SlotRow;
 use crate::wal::Lsn;
@@ -71,7 +72,9 @@ fn may_go(input: &SlotInput<'_>, row: &SlotRow) -> bool {
         || (row.lost
             && owner(input, row) == Owner::Unknown
             && lasting::is_orphaned(input, &row.name))
-        || (input.config.use_slots && blocks_synchronisation(input, row))
+        || (input.config.use_slots
+            && !is_ignored(input.config, row)
+            && blocks_synchronisation(input, row))
 }
 
 /// Whether this is a failover slot left from this member's time as the primary. It keeps PostgreSQL from synchronizing

@@ -338,6 +338,8 @@ fn old_failover_slots_make_room_for_synchronised_ones() {
         ..logical("other", 5)
     });
     assert_eq!(node.plan().drop, ["cdc"]);
+    node.configure(json!({"ignore_slots": [{"name": "cdc"}]}));
+    assert!(node.plan().drop.is_empty(), "an ignored slot is dropped");
 }
 
 /// Without `use_slots` the members connect without slots, so the old slots would retain WAL until the disk is full.
