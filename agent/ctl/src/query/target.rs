@@ -77,11 +77,12 @@ impl Target {
         let mode = TlsMode::parse(&self.mode)
             .ok_or_else(|| format!("invalid sslmode value: {:?}", self.mode))?;
         config.ssl_mode(match mode {
-            TlsMode::Disable | TlsMode::Allow => SslMode::Disable,
-            TlsMode::Prefer => SslMode::Prefer,
+            TlsMode::Disable => SslMode::Disable,
+            TlsMode::Allow | TlsMode::Prefer => SslMode::Prefer,
             TlsMode::Require | TlsMode::VerifyCa | TlsMode::VerifyFull => SslMode::Require,
         });
-        let tls = client_config(&Self::tls(mode)).map_err(|err| chain(&err))?;
+        let file = |name: &str| std::env::var_os(name).map(PathBuf::from);
+        let tls = client_config(&tls(mode, file)).map_err(|err| chain(&err))?;
         let tls = MakeRustlsConnect::new(Arc::unwrap_or_clone(tls));
         let connected = tokio::time::timeout(CONNECT_LIMIT, config.connect(tls)).await;
         let (client, connection) = connected
@@ -103,21 +104,46 @@ impl Target {
         }
         Ok(client)
     }
+}
 
-    /// As in libpq, the server's certificate is verified only with `verify-ca` or `verify-full`.
-    fn tls(mode: TlsMode) -> ClientTls {
-        let file = |name: &str| std::env::var_os(name).map(PathBuf::from);
-        let verified = matches!(mode, TlsMode::VerifyCa | TlsMode::VerifyFull);
-        let trust = match file("PGSSLROOTCERT") {
-            _ if !verified => Trust::Anybody,
-            Some(path) if path.as_os_str() != "system" => Trust::Ca(path),
-            Some(_) | None => Trust::System,
-        };
-        ClientTls {
-            trust,
-            any_host_name: mode != TlsMode::VerifyFull,
-            certificate: file("PGSSLCERT").map(|cert| (cert, file("PGSSLKEY"))),
-            key_password: None,
+/// As in libpq, `require` verifies the server if a CA is given. Anybody can get a certificate from the system's CAs, so
+/// with those the host name must match, too.
+fn tls(mode: TlsMode, file: impl Fn(&str) -> Option<PathBuf>) -> ClientTls {
+    let trust = match (mode, file("PGSSLROOTCERT")) {
+        (TlsMode::Disable | TlsMode::Allow | TlsMode::Prefer, _) | (TlsMode::Require, None) => {
+            Trust::Anybody
         }
+        (_, Some(path)) if path.as_os_str() != "system" => Trust::Ca(path),
+        _ => Trust::System,
+    };
+    ClientTls {
+        any_host_name: mode != TlsMode::VerifyFull && trust != Trust::System,
+        trust,
+        certificate: file("PGSSLCERT").map(|cert| (cert, file("PGSSLKEY"))),
+        key_password: None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_mode_that_verifies_accepts_a_strangers_certificate() {
+        let with = |mode, root: Option<&str>| {
+            let chosen = tls(mode, |name| {
+                root.filter(|_| name == "PGSSLROOTCERT").map(PathBuf::from)
+            });
+            (chosen.trust, chosen.any_host_name)
+        };
+        let own = Trust::Ca("ca.crt".into());
+        assert_eq!(with(TlsMode::Require, Some("ca.crt")), (own.clone(), true));
+        assert_eq!(with(TlsMode::VerifyFull, Some("ca.crt")), (own, false));
+        assert_eq!(with(TlsMode::VerifyCa, None), (Trust::System, false));
+        assert_eq!(
+            with(TlsMode::VerifyCa, Some("system")),
+            (Trust::System, false)
+        );
+        assert_eq!(with(TlsMode::Require, None), (Trust::Anybody, true));
     }
 }
