@@ -300,7 +300,9 @@ impl Run<'_> {
         }
         match self.stage() {
             Some(Stage::Committed(_)) => {
-                say!("No commit was lost. Take a full backup in the other site now.")
+                say!(
+                    "No commit was lost. Unless the agents make the backups, take a full one in the other site now."
+                )
             }
             _ => crate::failed!(
                 "Another command has promoted the other site, so commits may be lost. `gardenctl lost` shows them."
