@@ -7,7 +7,7 @@ use crate::access::progress::Progress;
 use crate::access::session::Session;
 use crate::actions::reinit_wait::wait_for_copies;
 use crate::actions::restarts::{self, NOT_NOW};
-use crate::actions::select::{Chosen, Purpose, choose, confirmed, names};
+use crate::actions::select::{Chosen, Purpose, among, choose, confirmed, names};
 use crate::args::{Flush, Group, Reinit, Reload, Restart, Role};
 use crate::error::{CtlResult, declined, says};
 use crate::output::console::{self, confirm, prompt};
@@ -332,7 +332,7 @@ pub async fn flush(session: &Session, args: Flush) -> CtlResult<()> {
             }
             Ok(())
         }
-        "archive-gap" => accept_gap(session, &args).await,
+        "archive-gap" => accept_gap(session, &args, named).await,
         "switchover" => flush_switchover(session, &args.cluster_name, args.group).await,
         other => Err(crate::args::Cli::command()
             .error(
@@ -343,21 +343,29 @@ pub async fn flush(session: &Session, args: Flush) -> CtlResult<()> {
     }
 }
 
-async fn accept_gap(session: &Session, args: &Flush) -> CtlResult<()> {
+async fn accept_gap(session: &Session, args: &Flush, named: &[String]) -> CtlResult<()> {
     let cluster = session.look(&args.cluster_name, args.group).await?;
+    let mut members = cluster.with_role(args.role);
+    if !named.is_empty() {
+        members = among(&cluster, named, members, args.role, Purpose::Flush)?;
+    }
     let facts = cluster.facts();
     let reports_gap = |(name, _): &Chosen<'_>| {
         facts
             .report(name)
             .is_some_and(|report| report.archive_gap.is_some())
     };
-    let members: Vec<_> = cluster.members().filter(reports_gap).collect();
+    members.retain(reports_gap);
     if members.is_empty() {
-        say!("No member reports a gap in the archive");
+        match named.is_empty() && args.role == Role::Any {
+            true => say!("No member reports a gap in the archive"),
+            false => say!("None of these members reports a gap in the archive"),
+        }
     } else if !args.force.force
-        && !confirm(
-            "The members delete the WAL that they kept for the gap. Have you taken a new backup?",
-        )?
+        && !confirm(&format!(
+            "The WAL that was kept for the gap is deleted on {}. Have you taken a new backup?",
+            names(&members)
+        ))?
     {
         return crate::error::declined("Aborted flush");
     }

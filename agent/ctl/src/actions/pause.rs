@@ -13,10 +13,9 @@ use crate::sites::by_hand;
 use crate::{failed, say, sayn};
 use garden_report::rest::json::to_text;
 use hyper::Method;
-use proto::ids::{MemberName, Revision};
+use proto::ids::MemberName;
 use proto::wal::Lsn;
 use serde_json::{Map, Value, json};
-use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -135,17 +134,10 @@ fn unreachable(primary: Option<&MemberName>) -> CtlResult<()> {
 }
 
 /// Waits until all member keys show the wanted pause state. After the timeout, returns a message
-/// that names the members that still show the old state. Members that have not updated their key
-/// are considered dead and are not named.
+/// that names the members that still show the old state. An agent that hangs or cannot reach etcd is
+/// among them, because it may still act on that state.
 async fn wait(cluster: &Cluster, wanted: bool, verb: &str) -> CtlResult<Option<String>> {
     say!("'{verb}' request sent, waiting until it is recognized by all nodes");
-    let revisions = |cluster: &Cluster| -> BTreeMap<MemberName, Revision> {
-        let members = cluster.view.members.iter();
-        members
-            .map(|(name, entry)| (name.clone(), entry.modified))
-            .collect()
-    };
-    let before = revisions(cluster);
     let limit = cluster.config.timing.loop_wait() + Duration::from_secs(1);
     let began = Instant::now();
     let mut now = cluster.read_again().await?;
@@ -156,10 +148,9 @@ async fn wait(cluster: &Cluster, wanted: bool, verb: &str) -> CtlResult<Option<S
         between_checks(began).await;
         now = now.read_again().await?;
     }
-    let after = revisions(&now);
     let unaware: Vec<&str> = now
         .members()
-        .filter(|(name, record)| record.pause != wanted && before.get(*name) != after.get(*name))
+        .filter(|(_, record)| record.pause != wanted)
         .map(|(name, _)| name.as_str())
         .collect();
     Ok((!unaware.is_empty()).then(|| {

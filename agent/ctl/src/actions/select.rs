@@ -84,7 +84,7 @@ pub fn choose<'c>(
 
 /// The named members that are candidates. As in `patronictl`, other names are skipped if at least one name matches.
 /// That fails the command, unless the operator has excluded the member with `--role`.
-fn among<'c>(
+pub fn among<'c>(
     cluster: &Cluster,
     named: &[String],
     candidates: Vec<Chosen<'c>>,

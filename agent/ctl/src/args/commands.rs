@@ -258,7 +258,7 @@ pub struct Failover {
 pub struct Flush {
     /// Name of the cluster
     pub cluster_name: String,
-    /// What to cancel: restart, switchover, or archive-gap (the report of a gap, after a new backup). The members and --role apply only to restart
+    /// What to cancel: restart, switchover, or archive-gap (the report of a gap, after a new backup). The members and --role do not apply to switchover
     #[arg(
         required = true,
         value_name = "MEMBER... restart|switchover|archive-gap"

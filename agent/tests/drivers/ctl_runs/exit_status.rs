@@ -128,6 +128,25 @@ async fn a_command_with_nothing_to_do_exits_with_0() {
     }
 }
 
+#[tokio::test]
+async fn a_gap_is_accepted_only_on_the_named_members() {
+    let stage = usual().await;
+    let report = r#"{"state": "running", "archive_gap": "00000002.history is missing"}"#;
+    stage.agents.answer("", "GET /garden", 200, report);
+    stage.agents.answer("", "DELETE /garden/archive", 200, "");
+    ends(&stage, "flush demo gd-x archive-gap --force", "", 1, "gd-x");
+    ends(
+        &stage,
+        "flush demo gd-b archive-gap --force",
+        "",
+        0,
+        "Success",
+    );
+    let mut asked = stage.agents.asked();
+    asked.retain(|request| request.contains(" DELETE "));
+    assert_eq!(asked, ["gd-b DELETE /garden/archive"]);
+}
+
 #[test]
 fn a_switchover_through_etcd_succeeds_once_the_candidate_leads() {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");

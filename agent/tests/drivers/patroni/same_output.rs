@@ -284,7 +284,6 @@ const CHANGES: &[Typed] = &[
         "ttl: 33\nfoo: [a, b]\n",
     ),
     (&["pause"], ""),
-    (&["pause", "--wait"], ""),
     (&["resume"], ""),
     (&["remove", "demo"], "wrong\n"),
     (&["remove", "demo"], "demo\nyes\n"),

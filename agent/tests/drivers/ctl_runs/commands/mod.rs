@@ -444,15 +444,12 @@ async fn usage_errors_exit_with_2_and_a_missing_store_with_1() {
 }
 
 #[tokio::test]
-async fn pause_does_not_complain_about_dead_members() {
+async fn pause_names_the_members_that_have_not_confirmed_it() {
     let stage = usual().await;
     let outcome = stage.gardenctl(&["pause", "--wait"], "");
-    // No member updates its key in this test, so all of them count as dead.
-    expect![[r#"
-        'pause' request sent, waiting until it is recognized by all nodes
-        Success: cluster management is paused
-    "#]]
-    .assert_eq(&outcome.stdout);
+    // No member updates its key in this test, as if all agents hung.
+    let is_named = outcome.stdout.contains("gd-a, gd-b, gd-c members didn't");
+    assert!(is_named && outcome.code == Some(1), "{outcome:?}");
     let mut asked = stage.agents.asked();
     asked.retain(|request| !request.contains(" GET "));
     assert_eq!(asked, [r#"gd-a PATCH /config {"pause": true}"#]);
