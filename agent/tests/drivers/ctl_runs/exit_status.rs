@@ -130,8 +130,16 @@ async fn a_command_with_nothing_to_do_exits_with_0() {
 
 #[tokio::test]
 async fn a_gap_is_accepted_only_on_the_named_members() {
-    let stage = usual().await;
-    let report = r#"{"state": "running", "archive_gap": "00000002.history is missing"}"#;
+    let stage = Stage::start().await;
+    let mut keys = stage.usual();
+    for (_, value) in keys
+        .iter_mut()
+        .filter(|(key, _)| key.starts_with("members/"))
+    {
+        value.insert_str(1, r#""garden":{"protocol":1,"record":true,"fence":true},"#);
+    }
+    stage.put(&keys).await;
+    let report = r#"{"rule": "following", "archive_gap": "00000002.history is missing"}"#;
     stage.agents.answer("", "GET /garden", 200, report);
     stage.agents.answer("", "DELETE /garden/archive", 200, "");
     ends(&stage, "flush demo gd-x archive-gap --force", "", 1, "gd-x");
