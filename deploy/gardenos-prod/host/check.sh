@@ -131,7 +131,6 @@ show_choices() {
     command -v docker >/dev/null || say "Docker will be installed"
     say "new nodes: PostgreSQL $PG_MAJOR, POSTGRES_DB=$(chosen POSTGRES_DB | grep . || application_database </dev/null)"
     for pair in $(other_ports); do say "$pair, because the default port is in use"; done
-    ! moving || say "--rehearse lists the objects that the migration changes or omits"
 }
 
 # check_settings: comes early, because the later checks use the values. Bad settings must not prevent a rollback, or

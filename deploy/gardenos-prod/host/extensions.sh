@@ -16,7 +16,7 @@ moved_with() {
 # about_pigsty EXTENSIONS: if they include pg_net or the vault, prints how to get these, on further lines of a message.
 about_pigsty() {
     [[ ,$1, =~ ,(pg_net|supabase_vault), ]] || return 0
-    printf '\n%s' "Pigsty, a third party, packages pg_net and the vault. To build the image with its packages, add these settings (docs/gardenos/parts.md):" \
+    printf '\n%s' "Pigsty, a third party, packages pg_net, and the vault from version 0.3 on. To build the image with its packages, fill in these settings (docs/gardenos/parts.md):" \
         '    BUILD_ARGUMENTS=PIGSTY=yes' '    CUSTOM_EXTENSIONS=pg_net,supabase_vault'
 }
 

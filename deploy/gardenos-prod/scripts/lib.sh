@@ -185,6 +185,13 @@ container() {
     printf 'gardenos-%s-prod' "$1"
 }
 
+# is_up SERVICE [OPTION...]: whether `docker ps` with these options lists its container.
+is_up() {
+    local found
+    found=$(docker ps -q --filter "name=^$(container "$1")\$" "${@:2}") || die "Docker does not say which containers run"
+    [ -n "$found" ]
+}
+
 # of_project NAME: prints the full name of a volume or a network.
 of_project() { printf '%s_%s' "$(setting COMPOSE_PROJECT_NAME)" "$1"; }
 

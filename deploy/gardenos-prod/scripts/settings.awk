@@ -53,6 +53,7 @@ function parse_unquoted(text) {
     }
     sub(/[ \t]+$/, "", text)
     value = text
+    if (key ~ /PASS|SECRET/ && comment ~ /^ +#[^ \t]/) return "has \" #\", where Compose cuts the value off: choose another one, or put a space after the \"#\" of a comment"
     if (value ~ /\t#/) return "has a tab before \"#\", where a comment needs a space"
     if (index(value, "$")) return "has \"$\", which Compose takes for a variable"
     if (value ~ "^" OTHER_SPACE "|" OTHER_SPACE "(#|$)") return "has an invisible character around the value, such as a no-break space"

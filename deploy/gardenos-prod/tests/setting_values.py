@@ -53,6 +53,9 @@ VALUES = {
     "PUBLIC_CERTIFICATE": (["own", "/etc/site.pem"], ["letsencrypt"]),
     "BACKUP_S3_ENDPOINT": (["s3.example.org:9000", "https://s3.example.org"], ["http://s3.example.org"]),
     "BACKUP_S3_URI_STYLE": (["host"], ["virtual"]),
+    "ALERT_EMAIL": (["me@example.org"], ["me.example.org"]),
+    "BUILD_ARGUMENTS": (["PGDG=no,PIGSTY=yes"], ["PIGSTY=true", "PIGSTY=yes,PGDG=0"]),
+    "CUSTOM_EXTENSIONS": (["pg_net,supabase_vault"], ["pg_net,vault"]),
     "JWT_SECRET": (["a" * 32], ["a" * 31]),
     "REALTIME_DB_ENC_KEY": (["a" * 16], ["a" * 32]),
 }

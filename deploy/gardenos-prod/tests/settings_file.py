@@ -26,7 +26,7 @@ READABLE = ["{}=plain", "{}=", "{}=8 # two months", "{}=two words  ", "{} = spac
             "{}=Gärtnerei à", "{}=no\u00a0break", "{}=O'Neil", "{}=back\\slash", "{}='$2y$10$hash'", '{}=""', "# {}=comment", "{0}=same\n{0}='same'"]
 # Each is the last line of the file.
 UNREADABLE = ["SMTP_HOST", "SMTP_HOST: secret", "SMTP HOST=secret", 'SMTP_PASS="secret', "SMTP_PASS='secret'x", "SMTP_PASS=secret$x",
-              'SMTP_PASS="secret${X}"', "SMTP_PASS='secret${X}'", 'SMTP_PASS="secret\\n"', "SMTP_PASS= # secret", "SMTP_PASS=secret\t# x",
+              'SMTP_PASS="secret${X}"', "SMTP_PASS='secret${X}'", 'SMTP_PASS="secret\\n"', "SMTP_PASS= # secret", "SMTP_PASS=secret\t# x", "SMTP_PASS=secret #1",
               "SMTP_PASS=secret\u00a0", "SMTP_PASS=secret\u205f", "SMTP_PASS=\u1680secret",
               "SMTP_PASS=secret\rA=b", "SMTP_PASS=secret\udce4", "BACKUP_TYPE=local\nBACKUP_TYPE=s3",
               "POSTGRES_DB=\nPOSTGRES_DB=shop", "DATABASE_PORT=5000\nexport DATABASE_PORT=6000"]
@@ -119,6 +119,32 @@ print(json.dumps(read_variables(Path(sys.argv[1]))))' <(settings_lines)""")
             name.write_text(TEMPLATE)
             result = self.succeeds("bash", "-euo", "pipefail", "-c", script, self.work, "deploy")
             self.assertEqual((result.stdout, result.stderr), ("detected\n", ""))
+
+    def test_settings_that_do_not_fit_together_are_named_before_they_are_installed(self):
+        self.succeeds("scripts/make-secrets")
+        key = self.shell("setting ANON_KEY")
+        for lines, said in [("BACKUP_TYPE=s3", "BACKUP_S3_BUCKET"), (f"JWT_SECRET={'a' * 32}\nANON_KEY={key}", "not signed"),
+                            ("DATABASE_PORT=5001", "DATABASE_READ_PORT"), ("PUBLIC_HOST=crm.example.org", "COMPOSE_PROFILES")]:
+            with self.subTest(said):
+                (self.work / "mine").write_text(f"{lines}\n" + ("" if "HOST" in lines else "COMPOSE_PROFILES=etcd3,supabase\n"))
+                result = self.call("scripts/check-settings", self.work / "mine")
+                self.assertRegex(result.stderr, f"error: .*{said}")
+                self.assertEqual(result.returncode, 1)
+        (self.work / "mine").write_text("COMPOSE_PROFILES=etcd3\nBIND_DATABASE=192.0.2.1\nDATABASE_PORT=5432\nGRAFANA_PORT=5001\n")
+        self.succeeds("scripts/check-settings", self.work / "mine")
+
+    def test_a_deleted_passphrase_is_not_replaced(self):
+        self.succeeds("scripts/prepare")
+        self.shell("set_setting BACKUP_CIPHER_PASS ''")
+        self.assertIn("runtime/applied/.env.production", self.call("scripts/prepare").stderr)
+        self.assertEqual(self.shell("setting BACKUP_CIPHER_PASS"), "")
+
+    def test_a_failing_docker_is_not_taken_for_a_stopped_stack(self):
+        self.succeeds("scripts/prepare")
+        self.succeeds("scripts/make-certs", "--renew-ca")
+        for command in ["reload", "make-certs --renew", "make-certs --renew-ca"]:
+            with self.subTest(command):
+                self.assertEqual(self.call(*f"scripts/{command}".split()).returncode, 1)
 
     def test_prepare_uses_edited_lines(self):
         text = TEMPLATE.replace("\nPOSTGRES_PASSWORD=", "\nexport POSTGRES_PASSWORD=mine").replace("FULL=4", "FULL = 8 # two months")
