@@ -22,6 +22,9 @@ use tokio::time::Instant;
 /// Interval between two lines of progress.
 const PRINT_EVERY: Duration = Duration::from_secs(1);
 
+/// With a short `loop_wait`, a member that is only slow must not be reported as unaware of a pause.
+const LEAST_WAIT: Duration = Duration::from_secs(10);
+
 /// `pause`.
 pub async fn pause(session: &Session, args: Pause) -> CtlResult<()> {
     set(session, args, true, false).await
@@ -138,7 +141,8 @@ fn unreachable(primary: Option<&MemberName>) -> CtlResult<()> {
 /// among them, because it may still act on that state.
 async fn wait(cluster: &Cluster, wanted: bool, verb: &str) -> CtlResult<Option<String>> {
     say!("'{verb}' request sent, waiting until it is recognized by all nodes");
-    let limit = cluster.config.timing.loop_wait() + Duration::from_secs(1);
+    let patience = cluster.config.timing.loop_wait().max(LEAST_WAIT);
+    let limit = patience + Duration::from_secs(1);
     let began = Instant::now();
     let mut now = cluster.read_again().await?;
     while began.elapsed() < limit {
@@ -157,7 +161,7 @@ async fn wait(cluster: &Cluster, wanted: bool, verb: &str) -> CtlResult<Option<S
         format!(
             "{} members didn't recognized {verb} state after {} seconds",
             unaware.join(", "),
-            cluster.config.timing.loop_wait().as_secs()
+            patience.as_secs()
         )
     }))
 }

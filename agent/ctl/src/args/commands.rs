@@ -279,7 +279,7 @@ pub struct Pause {
     pub cluster_name: Option<String>,
     #[command(flatten)]
     pub group: Group,
-    /// Wait up to about loop_wait for the members to apply the change
+    /// Wait until all members have applied the change, for loop_wait and at least 10 s
     #[arg(long)]
     pub wait: bool,
 }

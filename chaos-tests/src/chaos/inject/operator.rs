@@ -189,7 +189,12 @@ async fn twice(scene: &Fixture<'_>, switchover: &[&str]) -> Result<()> {
 
 pub(super) async fn pause(scene: &mut Fixture<'_>) -> Result<()> {
     scene.held.paused = true;
-    scene.cluster.ctl_ok(&["pause", SCOPE, "--wait"]).await?;
+    let (status, output) = scene.cluster.ctl(&["pause", SCOPE, "--wait"]).await?;
+    // Another fault may keep a member from confirming the pause.
+    anyhow::ensure!(
+        status.success() || output.contains(" members didn't "),
+        "{output}"
+    );
     Ok(())
 }
 
