@@ -19,7 +19,7 @@ likely_mistakes() {
         warn "STORAGE_REGION is 'local', and also signs the requests to the bucket: most providers need their own region"
     # doctor takes a Prometheus that scrapes the agents for a receiver.
     ! profile monitoring || [ -n "$(setting ALERT_EMAIL)$(setting ALERT_WEBHOOK)$(setting HEARTBEAT_URL)" ] ||
-        warn "COMPOSE_PROFILES has monitoring, whose alerts appear only on Prometheus' own page: to be told, set ALERT_EMAIL, ALERT_WEBHOOK or HEARTBEAT_URL"
+        warn "COMPOSE_PROFILES has monitoring, whose alerts appear only on Prometheus' own page: to be notified, set ALERT_EMAIL, ALERT_WEBHOOK or HEARTBEAT_URL"
     profile etcd3 || [[ $(setting ETCD_INITIAL_CLUSTER) != *,* ]] ||
         warn "COMPOSE_PROFILES without etcd3 starts one member of etcd, and ETCD_INITIAL_CLUSTER names several"
 }
