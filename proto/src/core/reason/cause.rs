@@ -51,17 +51,17 @@ causes! {
         "Check the member that this standby replicates from: `gardenctl explain`";
     WalRemoved = "wal-removed", "WAL that this member needs has been removed.",
         "Run `gardenctl reinit {scope} {member}`, which clones the member again";
-    ReinitPending = "reinit-pending", "This member cannot rejoin or has damaged pages, and `garden.auto_reinit` is about to clone it again.",
+    ReinitPending = "reinit-pending", "This member cannot rejoin or has damaged pages. `garden.auto_reinit` will reinitialize it when its conditions have held for `garden.auto_reinit_after`.",
         "No action is needed. `gardenctl reinit {scope} {member}` clones the member at once";
     SlotUnusable = "slot-unusable", "The replication slot of a standby is missing or in use.",
         "Check pg_replication_slots on the member that this standby replicates from";
-    ApplyDelay = "apply-delay", "A delayed standby waits before it replays the WAL that it has.",
+    ApplyDelay = "apply-delay", "A standby does not stream, because its replay waits for `recovery_min_apply_delay`.",
         "No action is needed: the standby streams again when it has replayed the WAL that it has";
-    DelayedNotStreaming = "delayed-not-streaming", "A delayed standby does not stream, for an unknown reason.",
+    DelayedNotStreaming = "delayed-not-streaming", "A standby with `recovery_min_apply_delay` does not stream, for an unknown reason.",
         "See the log of PostgreSQL on this member";
     NotStreaming = "not-streaming", "A standby does not stream, for an unknown reason.",
         "See the log of PostgreSQL on this member. `gardenctl reinit {scope} {member}` clones the member again";
-    Forked = "forked", "The data has run as a second primary, for example a backup that was tried.",
+    Forked = "forked", "This data directory has run as a second primary on the leader's timeline, for example when a backup was started as a test. `pg_rewind` cannot repair that.",
         "Back up any data that only this member has. Then run `gardenctl reinit {scope} {member}`, which replaces its data \
          with a new clone";
     DiskFull = "disk-full", "A file system is full.",
@@ -70,7 +70,7 @@ causes! {
         "Lower shared_buffers with `gardenctl edit-config {scope}`, or in the file of this member";
     MissingLibrary = "missing-library", "PostgreSQL cannot load a library.",
         "Install the library, or remove it from shared_preload_libraries";
-    BadConfiguration = "bad-configuration", "PostgreSQL refuses a configuration file.",
+    BadConfiguration = "bad-configuration", "PostgreSQL refuses a setting or a line in a configuration file.",
         "Correct that setting. The agent then retries automatically";
     PortInUse = "port-in-use", "PostgreSQL cannot listen, mostly because its port is in use.",
         "Stop the process that uses the port, or correct postgresql.listen";
@@ -78,40 +78,40 @@ causes! {
         "See the logs of the agent and of PostgreSQL on this member";
     DirectoryNotEmpty = "directory-not-empty", "The directory of a tablespace or of the WAL is not empty.",
         "Empty that directory if it holds only the remains of an interrupted clone. The agent then retries automatically";
-    SocketInDataDir = "socket-in-data-dir", "The source of a rewind has a socket in its data directory.",
+    SocketInDataDir = "socket-in-data-dir", "`pg_rewind` would fail, because the source server has a Unix socket in its data directory.",
         "Set unix_socket_directories to a directory outside data_dir on all members. That takes a restart of \
          PostgreSQL; `gardenctl reinit {scope} {member}` clones this member without that restart";
     AwaitsApproval = "awaits-approval", "Rejoining would discard commits, and `garden.rewind_needs_approval` is on.",
         "See the commits with `gardenctl lost {scope}`. To discard them, run `gardenctl lost {scope} --approve {member}`";
-    ArchiveBacklog = "archive-backlog", "WAL is not archived.",
+    ArchiveBacklog = "archive-backlog", "WAL is not archived. This cause only provides advice: it is never in the field `cause` or in the metric.",
         "Correct archive_command or the archive before the disk is full";
-    RestoreHangs = "restore-hangs", "The `restore_command` hangs.",
+    RestoreHangs = "restore-hangs", "The `restore_command` hangs on a file that recovery needs.",
         "Make the WAL archive reachable. This member has no other source for that file";
     RestoreFailed = "restore-failed", "The `restore_command` fails in a way that ends recovery.",
         "Correct restore_command, or the archive. PostgreSQL is then restarted automatically";
-    ForeignTimeline = "foreign-timeline", "A member of a standby cluster cannot reach the latest timeline in its archive.",
+    ForeignTimeline = "foreign-timeline", "A member of a standby cluster cannot start, because the latest timeline in its archive does not continue its WAL. A promoted copy of the cluster may have archived that timeline.",
         "Make standby_cluster.host reachable, so that this member follows the timeline of its source. Or, if a copy has \
          archived that timeline, remove its history file from the archive and from pg_wal";
     SessionsFail = "sessions-fail", "PostgreSQL runs, but its new sessions fail, for example because a library is gone.",
         "Correct that error, for example by installing the package that has a missing file. No restart is needed";
-    NoFailoverTag = "nofailover", "There is no leader, and the tags of this member forbid its promotion.",
+    NoFailoverTag = "nofailover", "There is no leader, and this member has the tag `nofailover`, or a `failover_priority` of 0 or less.",
         "Start another member. Or remove the tag from the configuration file of this member, and run `gardenctl reload {scope} {member}`";
     WatchdogUnusable = "watchdog-unusable", "There is no leader, and the required watchdog does not work.",
         "Repair watchdog.device, or set watchdog.mode to automatic, then run `gardenctl reload {scope} {member}`";
     GuardianUnfit = "guardian-unfit", "There is no leader, and this member cannot take over: its guardian process would be unable to kill PostgreSQL when the leader lease expires.",
         "See the lines with `guardian:` in the log of this agent. If the host is overloaded, reduce its load or raise ttl";
-    NotLastPrimary = "not-last-primary", "The keys in etcd were lost, and this member was not the last primary.",
+    NotLastPrimary = "not-last-primary", "etcd has lost the cluster's keys or was restored from a backup, and this member was not the last primary.",
         "Start the last primary. `gardenctl explain` ends with the next step";
-    NotSynchronous = "not-synchronous", "There is no leader, and this member was not synchronous.",
+    NotSynchronous = "not-synchronous", "There is no leader, and this member was not a synchronous standby, so it may lack acknowledged commits.",
         "Start a member that was synchronous. `gardenctl explain` ends with the next step";
-    NotInFailsafe = "not-in-failsafe", "There is no leader, and this member is not listed in the `/failsafe` key.",
+    NotInFailsafe = "not-in-failsafe", "There is no leader, and the key `/failsafe` does not list this member. The last leader needs only the consent of the listed members to continue without etcd.",
         "The last leader may still take writes without etcd. Let it reach etcd again, or start a member that is listed in /failsafe. \
          `gardenctl explain` ends with the next step";
-    Lagging = "lagging", "There is no leader, and this member lags too far.",
+    Lagging = "lagging", "There is no leader, and this member lags by more than `maximum_lag_on_failover`.",
         "Start a member with more WAL. `gardenctl explain` ends with the next step";
     LacksCommits = "lacks-commits", "This member lacks acknowledged commits, as after a revert of its disk to a snapshot.",
         "Start a member that has all commits. `gardenctl explain` ends with the next step";
-    OldTimeline = "old-timeline", "There is no leader, and this member is on an old timeline.",
+    OldTimeline = "old-timeline", "There is no leader. This member's WAL has diverged from the last leader's, or `check_timeline` is on and this member is on an old timeline.",
         "Start a member on the newer timeline. `gardenctl explain` ends with the next step";
     NotEnoughVotes = "not-enough-votes", "There is no leader, and too few synchronous standbys respond.",
         "Start the other synchronous standbys. `gardenctl explain` ends with the next step";
