@@ -169,18 +169,18 @@ pub enum Command {
     /// Prove that the directory of init opens the backups. It needs no host of the cluster
     #[command(after_help = "Example:\n  gardenctl check-kept garden")]
     CheckKept(CheckKept),
-    /// Set up this host from its bundle, and start its services
+    /// Set up this host from its bundle, and start its services. Run it as root
     #[command(after_help = "Examples:\n  gardenctl join node1.bundle\n  gardenctl join --etcd")]
     Join(Join),
-    /// Remove a lost host, and write the bundle of its successor. Run it on a remaining host
+    /// Remove a lost host from the cluster and from etcd, and write the bundle with which a new host joins. Run it on a remaining host
     #[command(
         after_help = "Example:\n  gardenctl replace node1 --with node4=10.0.0.4 --ca-key garden/ca.key"
     )]
     Replace(Replace),
-    /// Remove a host that gets no successor from the cluster and from etcd. Run it on a remaining host
+    /// Remove a host from the cluster and from etcd, without replacing that host. Run it on a remaining host
     #[command(after_help = "Example:\n  gardenctl retire node3")]
     Retire(Retire),
-    /// Write the bundle of a further host. Run it on a host of the cluster
+    /// Prepare the cluster for an additional host, and write the bundle with which that host joins. Run it on a host of the cluster
     #[command(after_help = "Example:\n  gardenctl add node4=10.0.0.4 --ca-key garden/ca.key")]
     Add(Add),
     /// Replace the passwords, the certificate authority or the passphrase of the backups, in five steps

@@ -26,6 +26,6 @@ pub struct Patch {
 
 #[derive(Clone, Debug, Args)]
 pub struct Retire {
-    /// The member whose host leaves. Its services must be stopped
+    /// The member whose host is removed. Stop garden-agent and garden-etcd on that host first
     pub member: String,
 }

@@ -12,39 +12,39 @@ pub struct Rotate {
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum RotateStep {
-    /// Step 1, where the directory of init is kept: make the new secrets, and a file for each host
+    /// Step 1, on the machine with the directory that init has written: generate the new secrets, and write DIR/rotation/NAME.rotation for each host
     Begin(RotateBegin),
-    /// Step 2, on each host: accept the new secrets, too
+    /// Step 2, on each host: prepare the host for the new secrets, while the former secrets stay in use. A new certificate authority restarts the host's etcd
     Prepare {
         /// This host's file from `rotate begin`
         file: PathBuf,
         #[command(flatten)]
         outage: EtcdOutage,
     },
-    /// Step 3, on one host: make all hosts use the new secrets
+    /// Step 3, on one host: make all hosts use the new secrets. With a new passphrase, also wait for the first backup and its trial restore
     Switch {
         #[command(flatten)]
         force: Force,
     },
-    /// Step 4, on each host: no longer accept the former secrets
+    /// Step 4, on each host: stop accepting the former secrets. A new certificate authority restarts the host's etcd again
     Finish {
-        /// Keep the former secrets instead. Possible until `rotate switch`
+        /// Cancel the rotation, and keep the former secrets. Possible only before `rotate switch`
         #[arg(long)]
         cancel: bool,
-        /// With --cancel, if no host has prepared: this host's file from `rotate begin`
+        /// This host's file from `rotate begin`. Needed only with --cancel, if no host has run `rotate prepare`
         #[arg(requires = "cancel")]
         file: Option<PathBuf>,
         #[command(flatten)]
         outage: EtcdOutage,
     },
-    /// Step 5, where the directory of init is kept: delete the keys and passwords that are not in use
+    /// Step 5, on the machine of step 1: delete the keys and passwords that are not in use from DIR. A replaced passphrase is kept in DIR/former
     End {
-        /// The directory of init
+        /// The directory that init has written
         dir: PathBuf,
-        /// What `rotate finish` has printed on the last host
+        /// The code that `rotate finish` has printed on the last host
         receipt: String,
     },
-    /// On a host, after the directory of init was lost: write a new one, which lacks only ca.key
+    /// On a host, if the directory that init has written is lost: write a new directory with the current secrets, except ca.key
     Save {
         /// The new directory
         dir: PathBuf,
@@ -54,9 +54,9 @@ pub enum RotateStep {
 #[derive(Clone, Debug, Args)]
 #[command(group(ArgGroup::new("secrets").required(true).multiple(true)))]
 pub struct RotateBegin {
-    /// The directory of init
+    /// The directory that init has written
     pub dir: PathBuf,
-    /// The present hosts, as NAME=ADDRESS,...
+    /// All current hosts of the cluster, as NAME=ADDRESS,...
     #[arg(required = true)]
     pub hosts: Vec<String>,
     /// Replace the passwords of the superuser, the replication user, the REST API and PgBouncer's console
@@ -65,7 +65,7 @@ pub struct RotateBegin {
     /// Replace the certificate authority and all certificates. The former ca.key is not needed
     #[arg(long, group = "secrets")]
     pub authority: bool,
-    /// Replace the passphrase of the backups
+    /// Replace the passphrase of the backups. This needs a new repository, named with --backup
     #[arg(long, group = "secrets", requires = "backup")]
     pub passphrase: bool,
     /// The new, empty repository for the new passphrase
@@ -76,7 +76,7 @@ pub struct RotateBegin {
 /// `--accept-etcd-outage`.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct EtcdOutage {
-    /// Restart this host's etcd although the others are no majority, as after the loss of a host or an expiry
+    /// Restart this host's etcd even if etcd has no quorum without it, for example because a host is lost or the certificates have expired
     #[arg(long)]
     pub accept_etcd_outage: bool,
 }

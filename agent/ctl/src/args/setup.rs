@@ -125,9 +125,9 @@ pub struct Repository {
 #[derive(Clone, Debug, Args)]
 #[group(required = true, multiple = false)]
 pub struct Join {
-    /// This host's bundle, from init, replace or add
+    /// The file with this host's configuration and secrets, which init, replace or add has written
     pub bundle: Option<PathBuf>,
-    /// Only let this host's member of etcd join again, after its data was moved away
+    /// Only add this host to etcd: after its etcd data was lost or moved away, or if etcd has fewer than three members or an even number
     #[arg(long)]
     pub etcd: bool,
 }
@@ -136,7 +136,7 @@ pub struct Join {
 pub struct Replace {
     /// The member whose host is lost
     pub lost: String,
-    /// The new host. It may have the name or the address of the lost one
+    /// Name and IP address of the new host. Both may be those of the lost host
     #[arg(long, value_name = "NAME=ADDRESS")]
     pub with: String,
     #[command(flatten)]
@@ -145,7 +145,7 @@ pub struct Replace {
 
 #[derive(Clone, Debug, Args)]
 pub struct Add {
-    /// The new host
+    /// Name and IP address of the new host
     #[arg(value_name = "NAME=ADDRESS")]
     pub host: String,
     #[command(flatten)]
@@ -155,13 +155,13 @@ pub struct Add {
 /// What `replace` and `add` share.
 #[derive(Clone, Debug, Args)]
 pub struct NewBundle {
-    /// The file ca.key from init or make-certs, or - for standard input. It is not stored. Needed if the cluster has TLS
+    /// The file ca.key from init or make-certs, or - for standard input. Required if the cluster uses TLS. The key signs the new certificates, and is not stored
     #[arg(long, value_name = "FILE")]
     pub ca_key: Option<PathBuf>,
     /// Where the bundle is written. Default: NAME.bundle
     #[arg(long, value_name = "FILE")]
     pub output: Option<PathBuf>,
-    /// The site of the new host. Needed if this host has one
+    /// The site of the new host. Required if this host's configuration sets site
     #[arg(long, value_name = "NAME")]
     pub site: Option<String>,
 }
