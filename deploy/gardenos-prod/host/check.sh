@@ -14,7 +14,7 @@ finding() {
 
 # Whether a port is in use, and whether a container of this stack uses it.
 taken() { [ -n "$(ss -Hltn "sport = :$1")" ]; }
-ours() { command -v docker >/dev/null && [ -n "$(docker ps -q --filter name=gardenos- --filter "publish=$1" 2>/dev/null)" ]; }
+ours() { command -v docker >/dev/null && docker_lists ps -q --filter name=gardenos- --filter "publish=$1"; }
 
 settings_place() { if [ -e "$settings" ]; then echo "$settings on the host"; else echo "the file for --settings"; fi; }
 
@@ -99,9 +99,11 @@ check_signups() {
         finding "the old database has users, and the old Auth's settings were not found: say whether anyone may sign up, with --sign-ups open or --sign-ups closed"
 }
 
+has_node_volumes() { command -v docker >/dev/null && docker_lists volume ls -q --filter 'name=_postgres-[123]-data$'; }
+
 check_mode() {
     if [ "$MODE" = recover ]; then
-        [ -e "$var/secrets.tar" ] || { [ ! -e "$settings" ] && ! docker volume ls -q 2>/dev/null | grep -q '_postgres-[123]-data$'; } ||
+        [ -e "$var/secrets.tar" ] || { [ ! -e "$settings" ] && ! has_node_volumes; } ||
             finding "this host already has a stack, and --recover needs an empty server; scripts/restore-cluster restores a backup in place"
     elif [ -e "$var/secrets.tar" ]; then
         finding "a recovery on this host is incomplete: continue it with --recover"

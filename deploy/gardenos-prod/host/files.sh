@@ -4,10 +4,11 @@
 
 # old_files: prints the old Storage directory, from --old-files or from the container's mounts.
 old_files() {
-    local name
+    local names name
     if [ -n "${OLD_FILES:-}" ]; then printf '%s' "$OLD_FILES" && return; fi
     command -v docker >/dev/null || return 0
-    for name in $(docker ps -aq --filter name=supabase-storage </dev/null); do
+    names=$(docker ps -aq --filter name=supabase-storage </dev/null) || no_docker
+    for name in $names; do
         docker inspect -f '{{range .Mounts}}{{if eq .Destination "/var/lib/storage"}}{{.Source}}{{end}}{{end}}' "$name" </dev/null
     done | head -n 1
 }

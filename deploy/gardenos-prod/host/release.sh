@@ -23,7 +23,7 @@ stack_containers() {
 # used_images: prints SERVICE NAME ID. A stack without containers would start from the images that its settings name.
 used_images() {
     local containers service name
-    containers=$(stack_containers)
+    containers=$(stack_containers) || no_docker
     if [ -n "$containers" ]; then
         while read -r service name; do echo "$service $(docker container inspect -f '{{.Config.Image}} {{.Image}}' "$name")"; done <<<"$containers"
     else

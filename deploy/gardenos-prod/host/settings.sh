@@ -108,7 +108,7 @@ first_settings() {
 wanted_disable_signup() { case $SIGN_UPS in open) echo false ;; closed) echo true ;; *) setting DISABLE_SIGNUP ;; esac; }
 
 step_settings() {
-    local n pair cron
+    local n pairs pair cron
     umask 077
     if [ "$MODE" = recover ]; then
         unpack_secrets
@@ -128,9 +128,10 @@ step_settings() {
     fi
     if moving; then keep_vault_key; fi
     name_ssh_host
-    for pair in $(other_ports); do change "${pair%%=*}" "${pair#*=}"; done
+    pairs=$(other_ports)
+    for pair in $pairs; do change "${pair%%=*}" "${pair#*=}"; done
     # The old server keeps its port, so the nodes may need other host ports.
-    if [ -z "$(setting POSTGRES_1_PORT)" ] && ss -Hltn '( sport = :5432 or sport = :5433 or sport = :5434 )' | grep -q . && ! docker ps --format '{{.Names}}' | grep -q gardenos-postgres; then
+    if [ -z "$(setting POSTGRES_1_PORT)" ] && ss -Hltn '( sport = :5432 or sport = :5433 or sport = :5434 )' | grep -q . && ! docker_lists ps -q --filter name=gardenos-postgres; then
         for n in 1 2 3; do change "POSTGRES_${n}_PORT" "2543$((n + 1))"; done
     fi
     "$stack/scripts/prepare" </dev/null >"$var/prepare.log"

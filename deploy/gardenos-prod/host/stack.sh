@@ -64,7 +64,7 @@ step_etcd() {
     local n services=()
     start_over_if_half_filled
     remove_half_replaced
-    if [ -z "$(docker volume ls -q --filter "name=^$(setting COMPOSE_PROJECT_NAME)_postgres-[123]-data")" ]; then
+    if ! docker_lists volume ls -q --filter "name=^$(setting COMPOSE_PROJECT_NAME)_postgres-[123]-data"; then
         [ "$MODE" = recover ] || ! in_use ||
             die "the nodes' volumes are gone, and an empty database must not replace them: start etcd, and run /opt/gardenos-prod/scripts/restore-cluster on the server"
         touch "$var/staged"
@@ -278,12 +278,13 @@ step_publish() {
 
 # close: stops a staged stack, except etcd. The next run may delete its data, so it must not accept writes.
 close() {
-    local names
+    local running names
     staged || return 0
     forget nodes haproxy supabase
     # Docker completes the starts that an interrupted step has requested, so containers may appear meanwhile.
     while true; do
-        mapfile -t names < <(docker ps --filter "label=com.docker.compose.project=$(setting COMPOSE_PROJECT_NAME)" --format '{{.Names}}' | grep -v -- -etcd-)
+        running=$(docker ps --filter "label=com.docker.compose.project=$(setting COMPOSE_PROJECT_NAME)" --format '{{.Names}}') || no_docker
+        mapfile -t names < <(grep -v -e -etcd- -e '^$' <<<"$running")
         [ "${#names[@]}" -gt 0 ] || break
         docker stop "${names[@]}" >/dev/null || die "Docker cannot stop the new stack"
     done

@@ -23,7 +23,7 @@ previous_image() { awk -v service="$1" '$1 == service {print $3; exit}' "$previo
 etcd_is_upgraded() {
     local before ids id minor
     before=$(previous_image etcd-1)
-    ids=$(used_images | awk '$1 ~ /^etcd-[123]$/ {print $3}' | sort -u)
+    ids=$(used_images | awk '$1 ~ /^etcd-[123]$/ {print $3}' | sort -u) || exit
     [[ -n $before && -n $ids && $ids != *"$before"* ]] && before=$(etcd_minor "$before") && [ -n "$before" ] || return 1
     for id in $ids; do minor=$(etcd_minor "$id") && [ "${minor:-0}" -gt "$before" ] || return 1; done
 }

@@ -12,10 +12,12 @@ custom_libraries() { custom_extensions | grep -xE 'pg_net|supabase_vault' || tru
 # node_images: prints the images on this host with which a node may start next: the configured one, and those of the
 # existing containers. Kubernetes has them elsewhere.
 node_images() {
+    local nodes
     command -v docker >/dev/null || return 0
+    nodes=$(docker ps -aq --filter 'name=^gardenos-postgres-[123]-prod$') || no_docker
     {
         docker image inspect -f '{{.Id}}' "$(setting POSTGRES_IMAGE)" || true
-        docker ps -aq --filter 'name=^gardenos-postgres-[123]-prod$' | xargs -r docker inspect -f '{{.Image}}' || true
+        xargs -r docker inspect -f '{{.Image}}' <<<"$nodes" || true
     } 2>/dev/null | grep . | sort -u || true
 }
 
@@ -37,9 +39,10 @@ preloaded() {
 
 # extensions_yml DATABASE: the nodes' settings for these extensions.
 extensions_yml() {
-    local libraries images=()
-    [ -z "$(custom_libraries)" ] || mapfile -t images < <(node_images)
-    libraries=$(preloaded "${images[@]}") || exit
+    local libraries ids=''
+    [ -z "$(custom_libraries)" ] || ids=$(node_images) || exit
+    # shellcheck disable=SC2086 # one ID per line
+    libraries=$(preloaded $ids) || exit
     cat <<END
 # Written by scripts/configure.
 postgresql:

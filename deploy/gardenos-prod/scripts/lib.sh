@@ -185,12 +185,17 @@ container() {
     printf 'gardenos-%s-prod' "$1"
 }
 
-# is_up SERVICE [OPTION...]: whether `docker ps` with these options lists its container.
-is_up() {
+no_docker() { die "Docker does not respond"; }
+
+# docker_lists ARGUMENT...: whether `docker` with these arguments prints anything. Exits if it fails.
+docker_lists() {
     local found
-    found=$(docker ps -q --filter "name=^$(container "$1")\$" "${@:2}") || die "Docker does not say which containers run"
+    found=$(docker "$@") || no_docker
     [ -n "$found" ]
 }
+
+# is_up SERVICE [OPTION...]: whether `docker ps` with these options lists its container.
+is_up() { docker_lists ps -q --filter "name=^$(container "$1")\$" "${@:2}"; }
 
 # of_project NAME: prints the full name of a volume or a network.
 of_project() { printf '%s_%s' "$(setting COMPOSE_PROJECT_NAME)" "$1"; }
@@ -254,7 +259,7 @@ find_leader() { leads=$(leader); }
 
 # no_leader: exits with the likely cause.
 no_leader() {
-    [ -n "$(docker ps -q --filter 'name=^gardenos-postgres-[123]-prod$')" ] ||
+    docker_lists ps -q --filter 'name=^gardenos-postgres-[123]-prod$' ||
         die "no node is running. Wait for a deployment in progress, or repeat one that has failed or was only rehearsed; otherwise run $stack/scripts/compose up -d on the server"
     die "the cluster has no leader. Wait for a running deployment or failover, or run $stack/scripts/compose logs postgres-1 postgres-2 postgres-3 on the server"
 }
@@ -272,10 +277,13 @@ backup_state() {
 }
 
 # reload_nodes: makes the running agents of this stack read their files again. See scripts/reload for the signal.
+# It only warns, because its callers have written the files and must finish.
 reload_nodes() {
-    local name
+    local names name
     command -v docker >/dev/null || return 0
-    for name in $(docker ps -q --filter 'name=^gardenos-postgres-[123]-prod$' --filter "label=com.docker.compose.project=$(setting COMPOSE_PROJECT_NAME)"); do
+    names=$(docker ps -q --filter 'name=^gardenos-postgres-[123]-prod$' --filter "label=com.docker.compose.project=$(setting COMPOSE_PROJECT_NAME)") ||
+        warn "Docker does not respond, so the nodes have not read their changed settings: if they run, use scripts/reload"
+    for name in $names; do
         docker exec "$name" bash -c 'kill -HUP 1' </dev/null || warn "a node has not read its changed settings: run scripts/reload"
     done
 }

@@ -7,6 +7,7 @@ failure_checks() {
     stops_late_containers
     names_missing_primary
     names_stopped_nodes
+    names_failing_docker
     drops_misspelt_extension
     waits_while_there_is_progress
     counts_available_memory
@@ -127,6 +128,23 @@ names_missing_primary() {
 
 names_stopped_nodes() {
     reports 'no node is running' bash -c 'source "$0/scripts/lib.sh"; docker() { :; }; no_leader' "$stack"
+}
+
+# Each script would otherwise act as if there were no containers or volumes.
+names_failing_docker() {
+    local script output host='docker() { return 1; }; touch "$settings"; MODE=deploy WITHOUT_OLD=yes WITHOUT_SUPABASE=no SIGN_UPS=
+        taken() { :; }; ss() { echo LISTEN; }; staged() { :; }; known_files() { echo 1; }; stack=$var
+        for name in choose_parts name_ssh_host remove_half_replaced; do eval "$name() { :; }"; done
+        application_database() { echo crm; }; up() { exit; }; change() { [ "$1" = POSTGRES_DB ] || [ -z "$2" ] || echo "continued: $*"; }'
+    for script in no_leader close step_etcd 'WITHOUT_OLD=no; check_files' 'MODE=recover; rm "$settings"; check_mode' \
+        'echo COMPOSE_PROFILES=etcd3,tls >"$settings"; public_ports' step_settings 'taken() { false; }; step_settings' \
+        'mkdir "$previous"; echo "etcd-1 etcd 1" >"$previous/containers"; previous_images' \
+        'source "$0/scripts/extensions.sh"; echo CUSTOM_EXTENSIONS=pg_net >"$settings"; stack=$0; yml=$(extensions_yml crm)'; do
+        if output=$(on_mock_host "$host; $script" 2>&1 </dev/null) || [ "$output" != 'error: Docker does not respond' ]; then
+            die "a failing Docker does not stop '$script': $output"
+        fi
+    done
+    reports 'Docker does not respond, so the nodes have not read their changed settings' on_mock_host "$host; reload_nodes"
 }
 
 drops_misspelt_extension() {
