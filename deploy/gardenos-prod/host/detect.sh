@@ -13,8 +13,15 @@ superuser() {
 
 # A server that is merely stopped must not be taken for an empty host.
 any_postgres() {
-    id postgres >/dev/null 2>&1 || taken 5432 || { command -v docker >/dev/null && [ ! -e "$state" ] && ! docker info >/dev/null 2>&1; } ||
-        docker ps -a --format '{{.Names}} {{.Image}} {{.Ports}}' 2>/dev/null | grep -v gardenos- | grep -E 'postg|supabase|5432' >/dev/null
+    local containers
+    if id postgres >/dev/null 2>&1 || taken 5432; then return; fi
+    command -v docker >/dev/null || return
+    if containers=$(docker ps -a --format '{{.Names}} {{.Image}} {{.Ports}}' 2>/dev/null); then
+        grep -v gardenos- <<<"$containers" | grep -E 'postg|supabase|5432' >/dev/null
+    else
+        # Without Docker, only an earlier run can tell. It has made a dump if it found an old server.
+        [ ! -e "$state" ] || [ -e "$var/backup" ]
+    fi
 }
 
 detect_old() {

@@ -145,6 +145,9 @@ names_failing_docker() {
         fi
     done
     reports 'Docker does not respond, so the nodes have not read their changed settings' on_mock_host "$host; reload_nodes"
+    # After a rehearsal, the old server's container must not be overlooked.
+    reports WITHOUT_OLD=no on_mock_host 'docker() { return 1; }; id() { false; }; taken() { false; }; superuser() { false; }
+        OLD_CONTAINER= OLD_PORT= OLD_USER= WITHOUT_OLD=no; touch "$state"; mkdir "$var/backup"; detect_old; echo "WITHOUT_OLD=$WITHOUT_OLD"'
 }
 
 drops_misspelt_extension() {
