@@ -52,6 +52,10 @@ pub struct Record {
     pub poolers: Poolers,
     /// The keys of the target's `standby_cluster` that must be restored when going back.
     pub usual_upstream: Option<Map<String, Value>>,
+    /// The switchover began with `--route-command`. The command itself is not stored: it may contain secrets, and
+    /// whoever can write to etcd must not choose what the operator's shell runs.
+    #[serde(default)]
+    pub needs_route: bool,
 }
 
 impl Record {

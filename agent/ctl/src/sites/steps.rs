@@ -43,6 +43,7 @@ pub async fn prepare(
         highest_timeline: source.cluster.view.highest_timeline().max(Some(timeline)),
         poolers: poolers.clone(),
         usual_upstream: None,
+        needs_route: args.route_command.is_some(),
     };
     record::write(source.cluster, &[record.at(Stage::Begun)]).await?;
     Ok(record)
@@ -151,6 +152,13 @@ pub async fn route(
     let primary = wait::until(ROLE_LIMIT, async || target.primary().await).await;
     let (primary, _) =
         primary.or_else(|why| says(format!("the other site has no primary: {why}"), EXPLAIN))?;
+    if record.needs_route && args.route_command.is_none() {
+        return says(
+            format!("{primary} is the primary, but this switchover began with --route-command"),
+            "the poolers are still paused. Run this command again with that option, or with `--route-command true` if \
+             the clients already go to the other site",
+        );
+    }
     if let Some(route) = &args.route_command
         && let Err(why) = command::shell(route, &primary).await
     {

@@ -70,7 +70,7 @@ fn a_switchover_goes_back_only_before_its_commit() {
             sites.control.cut(false);
             is_over(&sites, swap, false).await?;
 
-            kill_at(swap, &[], "[4/6]").await?;
+            kill_at(swap, &["--route-command", "true"], "[4/6]").await?;
             ends(swap.run(&["--back"]).await?, false, "is committed")?;
             let own = swap.primary.config.display().to_string();
             ends(
@@ -81,6 +81,7 @@ fn a_switchover_goes_back_only_before_its_commit() {
             sites.control.cut(true);
             ends(swap.run(&[]).await?, false, "stays read-only")?;
             sites.control.cut(false);
+            ends(swap.run(&[]).await?, false, "began with --route-command")?;
             ends(
                 swap.run(&["--route-command", "false"]).await?,
                 false,
