@@ -198,3 +198,28 @@ fn the_check_of_a_source_ends_for_a_crash_or_a_new_leader() {
     assert!(cancels(has_run.down()), "it has crashed");
     assert!(cancels(checking("node3").down()), "node3 has led");
 }
+
+/// Guarantee L10: a replica method that fails at once must not be repeated in a busy loop.
+#[test]
+fn a_failed_clone_waits_also_without_a_leader() {
+    let empty = |dynamic: Value| {
+        let alone = scene("node2", dynamic, json!({})).key("leader", None);
+        alone.down().with(|scene| {
+            scene.o.postgres.data_dir = DataDir::Empty;
+            scene.o.postgres.control = None;
+            scene.m.role.data_removed();
+        })
+    };
+    let by_method = empty(json!({})).with(|scene| scene.s.can_clone_without_leader = true);
+    let first_of_standby_cluster = empty(far()).with(|scene| {
+        scene.keys.clear();
+        scene.keys.push(("initialize".into(), String::new()));
+        // The lease of the fixture's keys.
+        scene.o.dcs.session.as_mut().expect("a session").id = LeaseId(1);
+    });
+    for scene in [by_method, first_of_standby_cluster] {
+        assert!(matches!(scene.job().1, Some(Job::Clone { .. })));
+        let failed = scene.with(|scene| scene.m.starts.delay(NOW + Duration::from_secs(60)));
+        assert_eq!(failed.job(), ("wait-copy".into(), None));
+    }
+}

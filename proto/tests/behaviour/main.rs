@@ -39,5 +39,6 @@ mod stopped_leader;
 mod timelines;
 mod timing;
 mod unattended;
+mod unreadable_record;
 mod unreadable_state;
 mod upgraded;

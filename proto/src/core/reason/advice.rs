@@ -69,7 +69,7 @@ pub const ABOUT_RULES: &[(&str, &str)] = &[
     ),
     (
         "wait-copy",
-        "See the log of this member for why cloning fails. `gardenctl reinit --force {scope} {member}` tries again at once",
+        "See the log of this member for why cloning fails. If the cluster has a leader, `gardenctl reinit --force {scope} {member}` tries again at once",
     ),
     (
         "wait-start",

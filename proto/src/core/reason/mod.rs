@@ -165,7 +165,7 @@ reasons! {
     /// Patroni keeps the cluster's keys in etcd's v2 store. This member neither creates a cluster nor takes the leader lock. `migrate-node` is the script that moves a node from Patroni to garden-agent.
     LivesInOldStore { leader: String } = "lives-in-v2",
         "the cluster's keys are in etcd's v2 store, where {leader} leads: this member takes no action until migrate-node has moved the cluster to v3";
-    /// The key `/record`, which is the leader lock, cannot be parsed: it was edited manually, or a newer version wrote it. The agent does not start PostgreSQL.
+    /// The key `/record`, which is the leader lock, cannot be parsed: it was edited manually, or a newer version wrote it. A running standby keeps running, but the agent does not start PostgreSQL.
     RecordGarbled = "stop-record", "the lease record in etcd cannot be read: no member can become the leader until an operator has deleted it";
 
     // Without data, or without a cluster.
@@ -233,7 +233,7 @@ reasons! {
     /// This member has the lock, and its PostgreSQL becomes the primary.
     Promote = "promote", "promoted self to leader by acquiring session lock";
     /// The leader reserves the number of the new timeline in etcd, and sets the synchronous standbys in etcd and in PostgreSQL. Or it waits for PostgreSQL to respond or to replay its WAL.
-    PreparePromotion { what: String } = "prepare-promotion", "preparing the promotion: writing {what}";
+    PreparePromotion { what: String } = "prepare-promotion", "preparing the promotion: waiting for {what}";
     /// The promotion was requested, and PostgreSQL is still in recovery. Or a promotion has failed, and is retried after a delay.
     PromotionPending = "promotion-pending", "waiting for PostgreSQL to leave recovery";
     /// PostgreSQL does not finish its promotion, mostly because of a `restore_command` that hangs. Another member takes over.
@@ -310,7 +310,7 @@ reasons! {
     // This member follows.
     /// This member is a standby of the leader. If it does not stream, `gardenctl explain` shows why.
     Following { me: MemberName, leader: MemberName } = "following", "no action. I am ({me}), a secondary, and following a leader ({leader})";
-    /// etcd is unavailable, or the key `/record` cannot be parsed. A standby keeps running, and during a pause so does a primary.
+    /// etcd is unavailable. A standby keeps running, and during a pause so does a primary, even if the key `/record` cannot be parsed.
     FollowingBlind = "following-blind", "DCS is not accessible: PostgreSQL keeps its role";
     /// The standby is reconfigured to stream from another member.
     ChangeUpstream { leader: String } = "change-upstream", "changing the replication source, to follow {leader}";

@@ -274,7 +274,8 @@ fn first_look(cx: &mut Context) -> Option<Reason> {
     if cx.lock == Lock::Unknown(Unknown::NeverRead) && !cx.seen.requests.shutdown {
         return Some(Reason::EtcdNeverRead);
     }
-    if cx.lock == Lock::Unknown(Unknown::RecordGarbled) && !cx.alive() {
+    if cx.lock == Lock::Unknown(Unknown::RecordGarbled) && !cx.alive() && !cx.seen.requests.shutdown
+    {
         return Some(Reason::RecordGarbled);
     }
     if cx.lock == Lock::Free
@@ -452,11 +453,14 @@ fn not_answering(cx: &mut Context) -> Option<Reason> {
     }
 }
 
-/// etcd is unreachable and we hold no valid lease.
+/// etcd is unreachable, or `/record` cannot be parsed, and we hold no valid lease.
 fn blind(cx: &mut Context) -> Reason {
     if !cx.may_write() {
         // A standby can be restarted without etcd or a leader.
-        return requests::requested_restart(cx).unwrap_or(Reason::FollowingBlind);
+        return requests::requested_restart(cx).unwrap_or(match cx.lock {
+            Lock::Unknown(Unknown::RecordGarbled) => Reason::RecordGarbled,
+            _ => Reason::FollowingBlind,
+        });
     }
     // If etcd was emptied, we remain the leader once the loss of its data is confirmed.
     match cx.seen.guardian.armed.filter(|_| !cx.paused()) {

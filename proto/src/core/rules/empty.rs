@@ -90,6 +90,9 @@ fn nobody_leads(cx: &mut Context) -> Reason {
     match &view.initialize {
         None if may_bootstrap => claim_initialize(cx),
         Some(Initialize::System(_)) if cx.settings.can_clone_without_leader => {
+            if let Some(reason) = copy_too_early(cx) {
+                return reason;
+            }
             upstream::clone(cx, None, Source::Nobody);
             Reason::Clone {
                 source: "a replica method that needs no leader".into(),
@@ -137,22 +140,32 @@ fn claim_initialize(cx: &mut Context) -> Reason {
 /// Creates the cluster after we have claimed `/initialize`. The first member of a standby cluster clones the remote
 /// primary.
 fn create(cx: &mut Context) -> Reason {
-    if cx.too_early() {
-        return Reason::StartBackoff {
-            failed: cx.memory.starts.failed(),
-        };
-    }
     let Some(cluster) = &cx.settings.cluster.standby_cluster else {
+        if cx.too_early() {
+            return Reason::StartBackoff {
+                failed: cx.memory.starts.failed(),
+            };
+        }
         // The guardian process needs no deadline for killing PostgreSQL yet. The cluster has no
         // leader until we write its keys, so the new server cannot be a second primary. The
         // deadline is set before that write.
         cx.start(Job::Bootstrap);
         return Reason::Bootstrap;
     };
+    if let Some(reason) = copy_too_early(cx) {
+        return reason;
+    }
     upstream::clone(cx, Some(upstream::remote(cluster)), Source::Outside);
     Reason::Clone {
         source: "the remote primary".into(),
     }
+}
+
+/// Guarantee L10: a clone that has failed is repeated only after a delay.
+fn copy_too_early(cx: &mut Context) -> Option<Reason> {
+    cx.too_early().then_some(Reason::CopyBackoff {
+        failed: cx.memory.starts.failed(),
+    })
 }
 
 /// Whether `/initialize` is attached to our etcd lease, which identifies the member that claimed it.
@@ -172,13 +185,8 @@ fn clone_from_cluster(cx: &mut Context, leader: &MemberName) -> Reason {
         cx.wake_in(Duration::from_millis(500));
         return Reason::WaitLeader;
     }
-    if let Some(reason) = requests::requested_reinit(cx, leader) {
+    if let Some(reason) = requests::requested_reinit(cx, leader).or_else(|| copy_too_early(cx)) {
         return reason;
-    }
-    if cx.too_early() {
-        return Reason::CopyBackoff {
-            failed: cx.memory.starts.failed(),
-        };
     }
     let Some(source) = upstream::offers_copy(cx, leader) else {
         return Reason::WaitLeader;

@@ -224,7 +224,7 @@ fn prepare_sync(cx: &mut Context) -> Option<Reason> {
     let configured = configure::as_role(cx, configure::Role::Promoting(view, &cx.settings.me));
     if cx.settings.cluster.synchronous_mode == SyncMode::Off {
         // Commits are asynchronous, so a configuration that PostgreSQL rejects need not block the promotion.
-        return (!configured && !refuses_configuration(cx)).then(|| preparing("configuration"));
+        return (!configured && !refuses_configuration(cx)).then(|| preparing("the configuration"));
     }
     let unprepared = preparing("synchronous standby names");
     match configured {
