@@ -4,7 +4,8 @@
 //! A watchdog that is not pinged in time resets the machine. The HA loop pings it after each
 //! decision as the leader and never from another thread, so that a suspended agent stops pinging.
 //! Options and rules are Patroni's: `required` means that a member without a working watchdog
-//! cannot be the leader, and `automatic` that it logs the problem and continues.
+//! cannot be the leader, and `automatic` that it continues without one. Most machines have none, so only the level DEBUG
+//! logs that.
 //!
 //! The driver `testing` writes to a FIFO what the real driver sends to the device: `Ctimeout=N` and
 //! a newline, `1` for a ping, `V` before closing.
