@@ -42,9 +42,8 @@ idle_costs() {
 }
 
 # Prints the costs, and asserts none.
-story_idle_times() {
+idle_with_and_without_leader() {
     local leader
-    three_hosts
     wait_for 300 "the first backup is proved" on node1 gardenctl backup list --check
     say "with a leader"
     idle_costs
@@ -55,4 +54,16 @@ story_idle_times() {
     on "$leader" sh -c 'kill -INT "$(pgrep --oldest --exact postgres)"'
     wait_for 60 "no host leads" no primary
     idle_costs
+}
+
+story_idle_times() {
+    three_hosts
+    idle_with_and_without_leader
+}
+
+# The same for the last release. Its usual build for the tests is not optimised, so it would not be a fair comparison.
+story_released_idle_times() {
+    [ -n "${GARDEN_RELEASED:-}" ] || { say "skipped: GARDEN_RELEASED names no release build" && return; }
+    released_hosts
+    idle_with_and_without_leader
 }

@@ -17,7 +17,7 @@ released_hosts() {
     # shellcheck source=deploy/lib/versions.sh
     source "$project/deploy/lib/versions.sh"
     find_cargo
-    programs=$(released_agent)
+    programs=${GARDEN_RELEASED:-$(released_agent)}
     released_packages "$programs"
     fresh_hosts node1 node2 node3
     ln -sf "$programs/gardenctl" "$work/admin/gardenctl"
