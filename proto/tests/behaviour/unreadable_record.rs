@@ -10,6 +10,8 @@ fn standby() -> Fixture {
 #[test]
 fn a_running_standby_names_the_record() {
     assert_eq!(standby().job(), ("stop-record".into(), None));
+    let cut_off = standby().with(|scene| scene.o.dcs.confirmed = false);
+    assert_eq!(cut_off.job(), ("following-blind".into(), None));
 }
 
 #[test]

@@ -458,7 +458,8 @@ fn blind(cx: &mut Context) -> Reason {
     if !cx.may_write() {
         // A standby can be restarted without etcd or a leader.
         return requests::requested_restart(cx).unwrap_or(match cx.lock {
-            Lock::Unknown(Unknown::RecordGarbled) => Reason::RecordGarbled,
+            // An outdated view may show a record that has since been replaced by a valid lock.
+            Lock::Unknown(Unknown::RecordGarbled) if cx.seen.dcs.confirmed => Reason::RecordGarbled,
             _ => Reason::FollowingBlind,
         });
     }
