@@ -6,6 +6,7 @@ use garden_client::disk;
 use proto::core::seen::{ControlData, ControlState};
 use proto::wal::Lsn;
 use proto::wal::Timeline;
+use std::io::ErrorKind;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
@@ -58,14 +59,22 @@ pub(crate) fn segments(wal: &Path) -> Option<Vec<String>> {
 }
 
 /// The timeline and number of a segment. `None` for a recycled segment, whose page address does not match its name.
+/// An unreadable segment may hold commits, so it counts as written, and whoever saves it reports the error.
 pub(crate) fn written(wal: &Path, name: &str, size: u64) -> Option<(Timeline, u64)> {
     /// Where `xlp_pageaddr` is in the header of a WAL page.
     const PAGE_ADDRESS_OFFSET: u64 = 8;
-    let timeline = Timeline(u32::from_str_radix(name.get(..8)?, 16).ok()?);
+    let part = |at: usize| u32::from_str_radix(name.get(at..at + 8)?, 16).ok();
+    let timeline = Timeline(part(0)?);
     let mut address = [0; 8];
-    let file = std::fs::File::open(wal.join(name)).ok()?;
-    file.read_exact_at(&mut address, PAGE_ADDRESS_OFFSET).ok()?;
-    let address = Lsn(u64::from_ne_bytes(address));
+    let read = std::fs::File::open(wal.join(name))
+        .and_then(|file| file.read_exact_at(&mut address, PAGE_ADDRESS_OFFSET));
+    let address = Lsn(match read.map_err(|err| err.kind()) {
+        Ok(()) => u64::from_ne_bytes(address),
+        Err(ErrorKind::NotFound | ErrorKind::UnexpectedEof) => return None,
+        Err(_) => {
+            (u64::from(part(8)?) << 32).checked_add(u64::from(part(16)?).checked_mul(size)?)?
+        }
+    });
     (segment(timeline, address, size) == name).then_some((timeline, address.0 / size))
 }
 
@@ -75,4 +84,27 @@ pub(crate) fn segment(timeline: Timeline, position: Lsn, size: u64) -> String {
     let of_a_log = (1_u64 << 32) / size.max(1);
     let (log, file) = (number / of_a_log.max(1), number % of_a_log.max(1));
     format!("{:08X}{log:08X}{file:08X}", timeline.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unreadable_segment_is_not_taken_for_a_recycled_one() {
+        const SIZE: u64 = 1 << 24;
+        let wal = tempfile::tempdir().expect("a directory");
+        let name = segment(Timeline(2), Lsn(259 * SIZE), SIZE);
+        let (path, found) = (wal.path().join(&name), || written(wal.path(), &name, SIZE));
+        assert_eq!(found(), None, "it was renamed meanwhile");
+        for (number, expected) in [(3, None), (259, Some((Timeline(2), 259)))] {
+            let header = [0, number * SIZE].map(u64::to_ne_bytes).concat();
+            std::fs::write(&path, header).expect("write");
+            assert_eq!(found(), expected);
+        }
+        // Even root cannot read a directory as a file.
+        std::fs::remove_file(&path).expect("remove");
+        std::fs::create_dir(&path).expect("create");
+        assert_eq!(found(), Some((Timeline(2), 259)));
+    }
 }

@@ -151,12 +151,15 @@ impl Lost {
     }
 }
 
-/// Reads all reports on discarded WAL. A directory without a readable report has the last WAL before an automatic
+/// Reads all reports on discarded WAL. A directory without a valid report has the last WAL before an automatic
 /// reinit, or remains from an interrupted save. It is removed after `days`.
 fn read_all(root: &Path, days: u64) -> Vec<Tail> {
     let mut tails = Vec::new();
     for entry in fs::read_dir(root).into_iter().flatten().flatten() {
-        let text = disk::read_small(&entry.path().join(RECORD)).ok().flatten();
+        // The report may await an approval, so an error must not remove its WAL.
+        let Ok(text) = disk::read_small(&entry.path().join(RECORD)) else {
+            continue;
+        };
         let tail = text.and_then(|text| serde_json::from_slice::<Tail>(&text).ok());
         let found = entry.file_name().to_string_lossy().into_owned();
         let ours = found.len() == name_of(&Tail::default()).len()
@@ -213,4 +216,28 @@ pub(in crate::postgres) async fn expire(ctx: PgContext, stop: CancellationToken)
         }
     };
     stop.run_until_cancelled(both).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::SystemTime;
+
+    #[test]
+    fn saved_wal_stays_while_its_report_cannot_be_read() {
+        let root = tempfile::tempdir().expect("a directory");
+        let dir = root.path().join(name_of(&Tail::default()));
+        let stays = || {
+            let aged =
+                fs::File::open(&dir).and_then(|dir| dir.set_modified(SystemTime::UNIX_EPOCH));
+            aged.expect("set the time");
+            read_all(root.path(), 7);
+            dir.exists()
+        };
+        // Even root cannot read a directory as a file.
+        fs::create_dir_all(dir.join(RECORD)).expect("create");
+        assert!(stays());
+        fs::remove_dir(dir.join(RECORD)).expect("remove");
+        assert!(!stays());
+    }
 }
