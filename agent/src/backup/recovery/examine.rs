@@ -80,17 +80,18 @@ pub fn doubtful_timeline(history: &TimelineHistory) -> Option<String> {
     })
 }
 
-/// Fails if recovery has replayed half of a `DROP DATABASE`, which removes the files before it commits.
+/// Fails if recovery has replayed half of a `DROP DATABASE`, which removes the files before it commits. Returns warnings
+/// about invalid databases if no running server can tell whether they are new: a refusal could then prevent every restore.
 pub async fn databases(
     programs: &Programs,
     last_commit: Option<Timestamp>,
     client: &Client,
-) -> Result<()> {
+) -> Result<Vec<String>> {
     let mut broken = texts(client, REMOVED).await?;
-    let invalid = texts(client, INVALID).await?;
+    let mut invalid = texts(client, INVALID).await?;
     // The running server may be too busy to respond, so it is asked only if that matters.
     if broken.is_empty() && invalid.is_empty() {
-        return Ok(());
+        return Ok(Vec::new());
     }
     // A database that is invalid in the running cluster, too, must not prevent every restore.
     if let Ok(running) = connect::superuser_to(&programs.ctx, None, "garden-agent procedure").await
@@ -99,11 +100,17 @@ pub async fn databases(
             .batch_execute("SET statement_timeout = '2min'")
             .await?;
         let known = texts(&running, INVALID).await?;
-        broken.extend(invalid);
+        broken.append(&mut invalid);
         broken.retain(|name| !known.contains(name));
     }
     let Some(name) = broken.first() else {
-        return Ok(());
+        let warning = |name: &String| {
+            format!(
+                "Warning: database {name} is invalid in the copy, because its DROP DATABASE had begun. If you need it, \
+                 recover to an earlier time."
+            )
+        };
+        return Ok(invalid.iter().map(warning).collect());
     };
     let advice = match last_commit {
         Some(last) => format!(

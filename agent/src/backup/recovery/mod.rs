@@ -187,7 +187,7 @@ async fn examined(
     end: &replay::End,
 ) -> Result<(Pages, Vec<String>, Option<String>)> {
     let client = copy.session().await?;
-    examine::databases(programs, end.last_commit, &client).await?;
+    let about_databases = examine::databases(programs, end.last_commit, &client).await?;
     let timeline = plan.history.timeline;
     let last = end.history.switches.last();
     let is_abandoned = last.is_some_and(|last| !plan.present.contains(last.parent, last.switch));
@@ -202,6 +202,7 @@ async fn examined(
     ];
     let mut notes = backup_notes(plan, request);
     notes.extend(about_timelines.into_iter().flatten());
+    notes.extend(about_databases);
     notes.extend(examine::notes(&client).await?);
     let last = end.last_commit.map(|time| time.strftime("%F %T%.f+00"));
     notes.extend(last.map(|time| format!("The last restored transaction is from {time}.")));

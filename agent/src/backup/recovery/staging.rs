@@ -1,9 +1,10 @@
 //! Turns a recovered copy into the data of a staging cluster, before any client can reach it.
 //!
-//! The copy loses its passwords, and everything with which it would act on other servers by itself. Of the original's
+//! The copy loses its passwords, private keys and logs, and everything with which it would act on other servers by itself. Of the original's
 //! configuration it keeps only a list of harmless settings, so that an unknown command or address cannot survive. At
 //! worst, a function still reaches another server with an address and a password that are stored in a table.
 
+use super::examine::texts;
 use super::{Private, masking};
 use crate::postgres::conf::escape;
 use crate::postgres::pgdata;
@@ -17,6 +18,15 @@ const SESSION: &str = "SET role = none; SET search_path = pg_catalog; SET defaul
 
 const DATABASES: &str =
     "SELECT datname::text FROM pg_database WHERE datallowconn AND datconnlimit <> -2";
+
+/// Closed databases have passwords and data, too. No client can reach the copy while they are open.
+const OPEN: &str = "UPDATE pg_database SET datallowconn = true \
+    WHERE NOT datallowconn AND datname <> 'template0' RETURNING datname::text";
+
+const CLOSE: &str = "UPDATE pg_database SET datallowconn = false WHERE datname::text = ANY ($1)";
+
+const LOG_DIRECTORIES: &str =
+    "SELECT setting FROM pg_file_settings WHERE lower(name) = 'log_directory'";
 
 /// A subscription that kept its slot's name would drop the original's slot when it is dropped.
 const SHARED: &str = "UPDATE pg_authid SET rolpassword = NULL WHERE rolpassword IS NOT NULL;
@@ -85,6 +95,7 @@ pub async fn detach(server: &Private, after: Option<&Path>) -> Result<Vec<String
     let mut notes = Vec::new();
     let (programs, client) = (&server.programs, first_session(server).await?);
     programs.doing("removing passwords, subscriptions and scheduled jobs");
+    let closed = texts(&client, OPEN).await?;
     roll_back_prepared(server).await?;
     client.batch_execute(SHARED).await?;
     // The old versions of the rows still have the passwords.
@@ -102,12 +113,14 @@ pub async fn detach(server: &Private, after: Option<&Path>) -> Result<Vec<String
         let done = programs.run(psql).await;
         done.with_context(|| format!("{} has failed, or has not committed", script.display()))?;
         programs.doing("removing the originals of the masked values");
-        for name in super::examine::texts(&client, DATABASES).await? {
+        for name in texts(&client, DATABASES).await? {
             let cleaned = masking::remove_originals(&session(server, &name).await?).await;
             let empty = cleaned.with_context(|| format!("in database {name}"))?;
             notes.extend(empty.iter().map(|view| format!("Warning: the materialized view {view} in database {name} cannot be refreshed, and is empty.")));
         }
     }
+    client.execute(CLOSE, &[&closed]).await?;
+    let logs = texts(&client, LOG_DIRECTORIES).await?;
     let mut lines = String::from("timescaledb.max_background_workers = 0\n");
     for row in client.query(KEPT, &[]).await? {
         let (name, value): (&str, &str) = (row.try_get(0)?, row.try_get(1)?);
@@ -124,7 +137,25 @@ pub async fn detach(server: &Private, after: Option<&Path>) -> Result<Vec<String
         .run(programs.tool("pg_resetwal", &["-D"]).arg(&dir))
         .await?;
     replace_configuration(&dir, &lines)?;
+    pgdata::own_files::remove_keys(&dir)?;
+    remove_logs(&dir, &logs)?;
     Ok(notes)
+}
+
+/// The original's log may quote passwords and unmasked values. `configured` has its values of `log_directory`, which may
+/// be absolute paths, or lead to the original's own files. So only directories of the copy with those names are removed.
+fn remove_logs(dir: &Path, configured: &[String]) -> Result<()> {
+    for entry in std::fs::read_dir(dir)? {
+        let entry = entry?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let has_name = |path: &String| Path::new(path).iter().any(|part| *part == *name);
+        let is_log = pgdata::own_files::LOGS.contains(&name.as_str())
+            || (configured.iter().any(has_name) && !pgdata::own_files::stays(&name));
+        if is_log && entry.file_type()?.is_dir() {
+            std::fs::remove_dir_all(entry.path())?;
+        }
+    }
+    Ok(())
 }
 
 fn without_schedulers(libraries: &str) -> String {

@@ -25,7 +25,7 @@ const DATA: &str = "PG_VERSION backup_label backup_label.old backup_manifest bas
     garden.cluster garden.rewinding garden.state garden.unfinished";
 
 /// The usual values of `log_directory`.
-const LOGS: [&str; 2] = ["log", "pg_log"];
+pub(crate) const LOGS: [&str; 2] = ["log", "pg_log"];
 
 fn is_data(name: &str) -> bool {
     DATA.split(' ').any(|known| known == name) || name.starts_with(".s.PGSQL")

@@ -300,16 +300,35 @@ fn no_password_stays_in_a_file_without_a_script() {
             CREATE USER MAPPING FOR PUBLIC SERVER other OPTIONS (password 'Production1');
             CREATE USER MAPPING FOR postgres SERVER other OPTIONS (password 'Production1');
             CREATE SUBSCRIPTION a CONNECTION 'password=Production2' PUBLICATION a WITH (connect = false);
-            CREATE SUBSCRIPTION b CONNECTION 'password=Production2' PUBLICATION b WITH (connect = false); ANALYZE";
+            CREATE SUBSCRIPTION b CONNECTION 'password=Production2' PUBLICATION b WITH (connect = false); ANALYZE;
+            ALTER SYSTEM SET log_directory = 'messages';
+            CREATE DATABASE half; UPDATE pg_database SET datconnlimit = -2 WHERE datname = 'half'; CREATE DATABASE closed";
         run_in(&cluster, leader, "postgres", past)?;
+        let mapping =
+            "CREATE FOREIGN DATA WRAPPER wrapper; CREATE SERVER other FOREIGN DATA WRAPPER wrapper;
+            CREATE USER MAPPING FOR PUBLIC SERVER other OPTIONS (password 'Production1')";
+        run_in(&cluster, leader, "closed", mapping)?;
+        leader
+            .sql("ALTER DATABASE closed ALLOW_CONNECTIONS false")
+            .await?;
+        shell(
+            leader,
+            "cd data && mkdir -p log messages && echo Production1 | tee log/a messages/b && \
+             echo '-----BEGIN PRIVATE KEY----- Production2' >server.key",
+        )?;
+        back_up_again(&cluster).await?;
         archive_all(leader).await?;
         let staging = Staging::beside(&cluster, &dir);
         let command = staging.command("staging.yml", "--data-dir data")?;
         shell(leader, &format!("({command} >log 2>&1 &)"))?;
-        staging.password().await?;
+        let password = staging.password().await?;
         let search = format!("grep -rls 'Production[12]' {}/data; true", dir.display());
         let found = shell(leader, &search)?;
         ensure!(found.is_empty(), "{found}");
+        let is_open = "SELECT datallowconn FROM pg_database WHERE datname = 'closed'";
+        ensure!(staging.sql(("postgres", &password), is_open)? == "f");
+        let log = std::fs::read_to_string(dir.join("log"))?;
+        ensure!(log.contains("database half is invalid"), "{log}");
         Ok(())
     });
 }
