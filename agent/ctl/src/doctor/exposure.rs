@@ -19,7 +19,7 @@ const LIMIT: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Access {
     Open,
-    /// The read has timed out.
+    /// The read has timed out, or could not be attempted.
     Unknown,
 }
 
@@ -48,8 +48,14 @@ pub async fn open_addresses(
             Keyspace::new(&config.namespace, &cluster.scope),
         );
         attempts.spawn(async move {
-            reachable_by_others(&url).await.filter(|others| *others)?;
-            let etcd = EtcdClient::open(&anonymous, keyspace).ok()?;
+            let etcd = match reachable_by_others(&url).await {
+                Some(true) => EtcdClient::open(&anonymous, keyspace).ok(),
+                Some(false) => return None,
+                None => None,
+            };
+            let Some(etcd) = etcd else {
+                return Some((Access::Unknown, url));
+            };
             match etcd.may_read(LIMIT).await {
                 Some(true) => Some((Access::Open, url)),
                 Some(false) => None,
@@ -64,6 +70,10 @@ pub async fn open_addresses(
 
 /// Whether the URL resolves to an address other than loopback; `None` if the lookup fails.
 async fn reachable_by_others(url: &str) -> Option<bool> {
+    // etcd may advertise a Unix socket, which has no host to look up.
+    if url.starts_with("unix") {
+        return Some(false);
+    }
     let url: Uri = url.parse().ok()?;
     let host = url.host()?.trim_start_matches('[').trim_end_matches(']');
     let mut addresses = garden_client::dns::lookup(host, 0)
@@ -93,7 +103,9 @@ pub fn etcd(patient: &Patient<'_>, notes: &mut Notes) {
         );
         notes.add(CHECK, patient.exposure(), text);
     } else if !unknown.is_empty() {
-        let text = format!("not checked at {unknown} (no response)");
+        let text = format!(
+            "not checked at {unknown} (no response, or the address cannot be resolved or used)"
+        );
         notes.add(CHECK, Concern::Unchecked, text);
     } else {
         let text = "no address other than loopback could be read without credentials";

@@ -70,15 +70,20 @@ async fn an_etcd_without_authentication_on_the_network_is_a_failure() {
 
     // An overloaded server accepts the connection, and does not respond in time.
     let silent = TcpListener::bind("198.51.100.1:0").await.expect("bind");
-    let hosts = format!("{address},{}", silent.local_addr().expect("bound"));
-    let config = format!("scope: demo\netcd3: {{hosts: '{hosts}', username: root, password: x}}\n");
-    std::fs::write(stage.file("ctl.yml"), config).expect("written");
-    let outcome = stage.gardenctl(&["doctor"], "");
-    assert_eq!(
-        level(&outcome, "access to etcd"),
-        Some("SKIP"),
-        "{outcome:?}"
-    );
+    let silent_address = silent.local_addr().expect("bound").to_string();
+    // A server whose name cannot be resolved here may be open, too.
+    for other in [silent_address.as_str(), "nowhere.invalid:2379"] {
+        let hosts = format!("{address},{other}");
+        let config =
+            format!("scope: demo\netcd3: {{hosts: '{hosts}', username: root, password: x}}\n");
+        std::fs::write(stage.file("ctl.yml"), config).expect("written");
+        let outcome = stage.gardenctl(&["doctor"], "");
+        assert_eq!(
+            level(&outcome, "access to etcd"),
+            Some("SKIP"),
+            "{other}: {outcome:?}"
+        );
+    }
 }
 
 #[tokio::test]
