@@ -39,6 +39,16 @@ fn the_dry_run_announces_quorum_until_the_owner_has_chosen() {
             said.contains("would do") && !said.contains("quorum"),
             "{said}"
         );
+
+        // A pause stops the dry run, too, and stops the migration before its switchover.
+        cluster.patch(json!({"pause": true})).await?;
+        let standby = cluster.member(1 - leader)?.name.clone();
+        for words in [&["--dry-run"][..], &["--candidate", standby.as_str()][..]] {
+            let ended = systemd.migrate(&cluster, leader, words).await;
+            let said = format!("{:#}", ended.err().context("the script has ended well")?);
+            ensure!(said.contains("is paused: resume it first"), "{said}");
+            ensure!(!said.contains("handing leadership over"), "{said}");
+        }
         Ok(())
     });
 }
