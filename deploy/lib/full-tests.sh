@@ -51,6 +51,7 @@ full_tier() {
             on_postgres "$version" cargo nextest run --profile servers "${targets[@]}" --filterset "$2"
     done
     step "waiting for the locks of apt" ./deploy/lib/test-apt-wait
+    step "the programs for which replace-agent waits" ./deploy/lib/test-replace-agent
     step "an upgrade and a restore of a lived-in database" lived_in
 }
 

@@ -11,7 +11,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// The running program, also after a package has replaced its file.
+/// The running program, also after a package has replaced its file. `replace-agent` recognizes the child by this path
+/// and the first argument.
 const PROGRAM: &str = "/proc/self/exe";
 
 /// The command line.
