@@ -18,7 +18,10 @@ pub fn check(patient: &Patient<'_>, notes: &mut Notes) {
     {
         let text = format!(
             "primary_start_timeout (or master_start_timeout) is set, so after a crash clients wait up to {} s for the \
-             recovery. Remove it with `gardenctl edit-config`, and a standby takes over at once without losing a commit",
+             recovery. Remove it with `gardenctl edit-config`. A standby can then take over at once without losing a \
+             commit, if two standbys run that may be synchronous for each other, and the old leader can rejoin \
+             automatically (use_pg_rewind or remove_data_directory_on_diverged_timelines, without \
+             garden.rewind_needs_approval)",
             config.primary_start_timeout.as_secs()
         );
         notes.warn(Check::CrashRecovery, text);

@@ -170,6 +170,17 @@ async fn beside_a_silent_member_only_the_checks_pass_that_do_not_speak_of_it() {
 }
 
 #[tokio::test]
+async fn the_advice_to_remove_the_start_timeout_names_its_conditions() {
+    let config = json!({"synchronous_mode": "quorum", "primary_start_timeout": 300});
+    let cluster = cluster_with([("config", config)]);
+    let findings = super::all(&patient(&cluster));
+    let advises = |finding: &Finding| {
+        finding.check == Check::CrashRecovery && finding.fact.contains("can rejoin automatically")
+    };
+    assert!(findings.iter().any(advises), "{findings:#?}");
+}
+
+#[tokio::test]
 async fn an_agent_that_responds_only_to_the_later_request_is_reported() {
     let mut cluster = cluster();
     let entry = cluster
