@@ -26,7 +26,7 @@ fn refusal(before: &Map<String, Value>, after: &Map<String, Value>) -> Option<St
 }
 
 /// The response to a write whose outcome is unknown, with etcd's error.
-fn unconfirmed(code: u16, why: &str) -> Answer {
+pub(super) fn unconfirmed(code: u16, why: &str) -> Answer {
     Answer::page_because(code, format!("etcd has not confirmed the change: {why}"))
 }
 

@@ -2,6 +2,7 @@
 //! finds it, and the cluster's keys are watched until they show the result.
 
 use super::answer::Answer;
+use super::config::unconfirmed;
 use super::extract::{Body, Now};
 use super::shared::{Caller, Shared};
 use crate::clock;
@@ -315,6 +316,7 @@ pub(super) async fn cancel(State(shared): State<Arc<Shared>>) -> Answer {
                 None => Answer::text(200, "switchover cancelled"),
             }
         }
-        TxnOutcome::Refused | TxnOutcome::LeaseGone | TxnOutcome::Unknown(_) => Answer::page(409),
+        TxnOutcome::Refused | TxnOutcome::LeaseGone => Answer::page(409),
+        TxnOutcome::Unknown(why) => unconfirmed(503, &why),
     }
 }

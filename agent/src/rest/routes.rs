@@ -127,7 +127,7 @@ pub(super) fn router(shared: Arc<Shared>) -> Router {
         .on(operation("POST", "reinitialize", Checked, Optional, &[200, 400, 401, 403, 503], "Delete the data directory and clone it again."), jobs::reinitialize)
         .on(operation("POST", "switchover", Checked, Mandatory, &[200, 202, 400, 401, 403, 411, 412, 422, 503], "Make another member the leader, now or at a scheduled time."), handover::switchover)
         .on(operation("POST", "failover", Checked, Mandatory, &[200, 202, 400, 401, 403, 411, 412, 422, 503], "Make a candidate the leader, also when there is no leader."), handover::failover)
-        .on(operation("DELETE", "switchover", Checked, NoBody, &[200, 401, 403, 404, 409], "Cancel a switchover that is scheduled, or that this leader is preparing."), handover::cancel)
+        .on(operation("DELETE", "switchover", Checked, NoBody, &[200, 401, 403, 404, 409, 503], "Cancel a switchover that is scheduled, or that this leader is preparing."), handover::cancel)
         .on(operation("POST", "failsafe", Leader, Mandatory, &[200, 400, 401, 403, 411, 500, 502, 503], "A primary asks whether it may continue without etcd."), jobs::failsafe)
         .on(operation("POST", "citus", Checked, Mandatory, &[200, 400, 401, 403, 411], "Kept for compatibility; does nothing."), jobs::other_clusters)
         .on(operation("POST", "mpp", Open, Mandatory, &[200, 400, 411], "Kept for compatibility; does nothing."), jobs::other_clusters)

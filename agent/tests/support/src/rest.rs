@@ -28,6 +28,7 @@ use tokio::sync::{mpsc, watch};
 pub struct FakeEtcd {
     snapshot: Mutex<Snapshot>,
     down: Mutex<bool>,
+    loses_confirmations: Mutex<bool>,
 }
 
 impl FakeEtcd {
@@ -59,6 +60,11 @@ impl FakeEtcd {
     pub fn set_down(&self, down: bool) {
         *self.down.lock().expect("lock") = down;
     }
+
+    /// From now on, a write is committed, but its outcome is unknown to the writer.
+    pub fn lose_confirmations(&self) {
+        *self.loses_confirmations.lock().expect("lock") = true;
+    }
 }
 
 impl Store for FakeEtcd {
@@ -73,6 +79,9 @@ impl Store for FakeEtcd {
             }
             let revision = Revision(snapshot.revision.0 + 1);
             snapshot.apply_own(txn, LeaseId(1), revision);
+            if *self.loses_confirmations.lock().expect("lock") {
+                return TxnOutcome::Unknown("timeout".into());
+            }
             TxnOutcome::Committed(revision)
         })
     }

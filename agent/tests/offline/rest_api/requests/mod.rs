@@ -308,6 +308,15 @@ async fn a_scheduled_switchover_is_stored_and_deleted() {
         (200, "scheduled switchover deleted")
     );
     assert_eq!(server.etcd.get("failover").as_deref(), Some("{}"));
+
+    // A cancellation that etcd has not confirmed is no conflict: it may have been committed.
+    let reply = server.ask("POST", "/switchover", Some(body)).await;
+    assert_eq!(reply.code, 202);
+    server.etcd.lose_confirmations();
+    let reply = server.ask("DELETE", "/switchover", None).await;
+    assert_eq!(reply.code, 503);
+    assert!(reply.body.contains("etcd has not confirmed the change"));
+    assert_eq!(server.etcd.get("failover").as_deref(), Some("{}"));
 }
 
 /// Plays the agent's main loop: responds to the next request that the REST server forwards to it.
