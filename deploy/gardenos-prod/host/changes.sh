@@ -4,8 +4,10 @@
 
 # database_changes: lines that begin with a tab are details, which only the file has.
 database_changes() {
+    local names
     in_old_databases jobs extensions failing changes || die "cannot read what the move changes in the old databases"
-    queries locales | old_facts postgres -v "own=$(setting_or POSTGRES_DB postgres)" -v "names=$(old_databases)"
+    names=$(old_databases) || die "the old databases cannot be listed"
+    queries locales | old_facts postgres -v "own=$(setting_or POSTGRES_DB postgres)" -v "names=$names"
     old_settings other-settings
     [[ ,$LEAVE_OUT, != *,_supabase,* ]] || echo "the database _supabase (analytics and Supavisor) is not moved"
     old_admin "select 'these roles cannot log in until they get a new password, because the old one is MD5: ' || string_agg(quote_ident(rolname), ', ' order by rolname)
@@ -90,13 +92,16 @@ or add those lines, without indentation, to deploy/gardenos-prod/accepted-differ
 
 # list_changes: fails if the move must not continue. It works on a copy of the settings, as the step `settings` will leave them.
 list_changes() {
-    local installed=$settings details=${received%/*}/gardenos-changes.txt
+    local database installed=$settings details=${received%/*}/gardenos-changes.txt
     local settings=$received/preview
     {
         if [ -e "$installed" ]; then cp "$installed" "$settings"; else first_settings "$received/settings"; fi
         [ -e "$stack/auth.env" ] || copy_service_settings "$received/preview-auth"
         public_ports
-        [ -n "$(setting POSTGRES_DB)" ] || set_setting POSTGRES_DB "$(application_database </dev/null)"
+        if [ -z "$(setting POSTGRES_DB)" ]; then
+            database=$(application_database </dev/null)
+            set_setting POSTGRES_DB "$database"
+        fi
     } >/dev/null
     read_old_services
     echo "==> with the move, the following stops working or must be changed:"

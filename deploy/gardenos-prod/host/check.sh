@@ -12,6 +12,9 @@ finding() {
     bad=1
 }
 
+# unanswered WHAT: a failed query stops the run. An earlier finding, such as that of check_old, does so already.
+unanswered() { [ "$bad" = 1 ] || finding "cannot read $1"; }
+
 # Whether a port is in use, and whether a container of this stack uses it.
 taken() { [ -n "$(ss -Hltn "sport = :$1")" ]; }
 ours() { command -v docker >/dev/null && docker_lists ps -q --filter name=gardenos- --filter "publish=$1"; }
@@ -60,7 +63,8 @@ check_disk() {
     local old_mb=0 files_mb=0 free place=/var/lib/docker needed
     [ -d "$place" ] || place=/var/lib
     if moving; then
-        old_mb=$(old_admin 'select coalesce(sum(pg_database_size(oid)), 0)::bigint / 1000000 from pg_database') || old_mb=0
+        old_mb=$(old_admin 'select coalesce(sum(pg_database_size(oid)), 0)::bigint / 1000000 from pg_database') ||
+            { old_mb=0 && unanswered "the size of the old databases"; }
         files_mb=$(du -sm "$(old_files)" 2>/dev/null | cut -f 1) || true
     fi
     free=$(df -Pm "$place" | awk 'NR == 2 {print $4}')
@@ -89,7 +93,7 @@ check_old() {
 check_extensions() {
     local missing obstacle
     [ "$WITHOUT_OLD" = no ] || return 0
-    missing=$(missing_extensions "$(packaged_extensions)") || return 0
+    missing=$(missing_extensions "$(packaged_extensions)") || { finding "cannot read the extensions of the old databases" && return; }
     [ -z "$missing" ] || { finding "$(about_extensions "$missing")" && return; }
     while IFS= read -r obstacle; do finding "$obstacle"; done < <(extension_obstacles)
 }
@@ -167,6 +171,8 @@ check() {
             check_signups
             check_extensions
             check_files
+        elif moving; then
+            unanswered "the old server's versions, users, extensions and uploaded files"
         fi
         [ "$MODE" = save-secrets ] || check_rolled_back
         check_memory

@@ -6,11 +6,8 @@ source "$(dirname "${BASH_SOURCE[0]}")/../scripts/extensions.sh"
 
 # moved_with EXTENSION: prints the old databases from which it is moved.
 moved_with() {
-    local database
     [[ ,${LEAVE_OUT:-}, != *,$1,* ]] || return 0
-    while IFS= read -r database <&6; do
-        old_sql "$database" "select current_database() from pg_extension where extname = '$1'"
-    done 6< <(old_databases)
+    each_old_database old_sql "select current_database() from pg_extension where extname = '$1'"
 }
 
 # about_pigsty EXTENSIONS: if they include pg_net or the vault, prints how to get these, on further lines of a message.
@@ -28,15 +25,18 @@ old_vault_key() {
 
 # extension_obstacles: prints each reason why an extension's data cannot be moved.
 extension_obstacles() {
+    local databases
     in_old_databases extension-tables extension-obstacles || echo "cannot read the extensions of the old databases"
-    [ -z "$(moved_with supabase_vault)" ] || old_vault_key >/dev/null 2>&1 ||
+    databases=$(moved_with supabase_vault) || { echo "cannot read whether the old databases have a vault" && return; }
+    [ -z "$databases" ] || old_vault_key >/dev/null 2>&1 ||
         echo "the old server does not provide the vault's root key with vault.getkey_script. To omit the vault and its secrets, add --leave-out supabase_vault"
 }
 
 # keep_vault_key: the secrets are moved as they are encrypted.
 keep_vault_key() {
-    local key
-    [ -n "$(moved_with supabase_vault)" ] || return 0
+    local databases key
+    databases=$(moved_with supabase_vault) || die "cannot read whether the old databases have a vault"
+    [ -n "$databases" ] || return 0
     key=$(old_vault_key) || die "cannot read the root key of the old vault"
     [ "$key" = "$(setting VAULT_ROOT_KEY)" ] || { set_setting VAULT_ROOT_KEY "$key" && say "VAULT_ROOT_KEY is now that of the old vault"; }
 }

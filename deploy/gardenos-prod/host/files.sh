@@ -27,7 +27,7 @@ tenant() {
 check_files() {
     local known dir
     if [ "$WITHOUT_OLD" = yes ] || [ "$WITHOUT_SUPABASE" = yes ] || [ "${OLD_FILES:-}" = none ]; then return; fi
-    known=$(known_files) || return 0
+    known=$(known_files) || { finding "cannot read which uploaded files the old databases list" && return; }
     [ "$known" -gt 0 ] || return 0
     [ -z "$(chosen STORAGE_S3_ENDPOINT)" ] ||
         finding "the old server has uploaded files, and the new Storage has a bucket: copy them there by hand (below $(chosen STORAGE_TENANT | grep . || echo gardenos)/), then continue with --old-files none"
@@ -39,8 +39,10 @@ check_files() {
 # copy_files: fills the new Storage volume before the service starts. Extended attributes hold the content types, so
 # they are copied too. The old Storage accepts no uploads meanwhile, because its database is locked.
 copy_files() {
-    local from to
-    if [ "$WITHOUT_OLD" = yes ] || [ "${OLD_FILES:-}" = none ] || done_before cutover once || [ "$(known_files)" = 0 ]; then return; fi
+    local known from to
+    if [ "$WITHOUT_OLD" = yes ] || [ "${OLD_FILES:-}" = none ] || done_before cutover once; then return; fi
+    known=$(known_files) || die "cannot read which uploaded files the old databases list"
+    [ "$known" -gt 0 ] || return 0
     from=$(tenant "$(old_files)") || die "the old Storage's directory cannot be found: --old-files"
     to=$(storage_tenant)
     create_storage_volume

@@ -73,7 +73,8 @@ step_images() {
     [ "$WITHOUT_SUPABASE" = yes ] || pull_supabase
     moving || return 0
     # A custom image may have different extensions.
-    missing=$(missing_extensions "$(docker run --rm --network none --entrypoint sh "$(setting POSTGRES_IMAGE)" -c 'cd /usr/share/postgresql/*/extension && ls *.control' </dev/null | sed 's/\.control$//' | tr '\n' ' ')")
+    missing=$(missing_extensions "$(docker run --rm --network none --entrypoint sh "$(setting POSTGRES_IMAGE)" -c 'cd /usr/share/postgresql/*/extension && ls *.control' </dev/null | sed 's/\.control$//' | tr '\n' ' ')") ||
+        die "cannot read the extensions of the old databases"
     [ -z "$missing" ] || die "$(about_extensions "$missing")"
 }
 

@@ -30,12 +30,20 @@ old_databases() {
     old_admin "select datname from pg_database where datallowconn and not datistemplate and datname <> '$except' order by 1"
 }
 
+# each_old_database COMMAND ARGUMENT: runs COMMAND DATABASE ARGUMENT for each of old_databases, up to the first failure.
+each_old_database() {
+    local database databases
+    databases=$(old_databases) || return
+    while IFS= read -r database <&6; do
+        [ -z "$database" ] || "$1" "$database" "$2" || return
+    done 6<<<"$databases"
+}
+
 # missing_extensions NAMES: prints the extensions of the old databases that are neither in NAMES nor in --leave-out.
 missing_extensions() {
-    local database
-    while IFS= read -r database <&6; do
-        old_sql "$database" 'select extname from pg_extension'
-    done 6< <(old_databases) | sort -u | grep -vxFf <(tr -s ' ,' '\n' <<<"$1 ${LEAVE_OUT:-}") | paste -sd , || true
+    local used
+    used=$(each_old_database old_sql 'select extname from pg_extension') || return
+    printf %s "$used" | sort -u | grep -vxFf <(tr -s ' ,' '\n' <<<"$1 ${LEAVE_OUT:-}") | paste -sd , || true
 }
 
 about_extensions() {
@@ -48,10 +56,16 @@ about_extensions() {
 
 # old_rows TABLE: prints the number of rows in the tables of this name in all old databases.
 old_rows() {
-    local database
-    while IFS= read -r database <&6; do
-        [ "$(old_sql "$database" "select to_regclass('$1') is not null")" != t ] || old_sql "$database" "select count(*) from $1"
-    done 6< <(old_databases) | awk '{n += $1} END {print n + 0}'
+    local counts
+    counts=$(each_old_database old_rows_in "$1") || return
+    awk '{n += $1} END {print n + 0}' <<<"$counts"
+}
+
+# old_rows_in DATABASE TABLE: prints nothing if there is no such table.
+old_rows_in() {
+    local exists
+    exists=$(old_sql "$1" "select to_regclass('$2') is not null") || return
+    [ "$exists" = f ] || old_sql "$1" "select count(*) from $2"
 }
 
 # old_accepts_writes: checks that the old database is writable, without writing.

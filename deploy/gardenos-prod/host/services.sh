@@ -25,9 +25,12 @@ old_names() { printf '%s\n' "${!old_value[@]}" | sort; }
 
 # signups_undecided: for an application with users, sign-ups must be neither opened nor closed by accident.
 signups_undecided() {
+    local users
     [ "$WITHOUT_SUPABASE" = no ] && [ -z "$SIGN_UPS$(chosen DISABLE_SIGNUP)" ] || return 1
     read_old_services
-    { [ -e "$stack/auth.env" ] || [ -z "${old_value[GOTRUE_DISABLE_SIGNUP]:-}" ]; } && [ "$(old_rows auth.users)" -gt 0 ]
+    [ -e "$stack/auth.env" ] || [ -z "${old_value[GOTRUE_DISABLE_SIGNUP]:-}" ] || return 1
+    users=$(old_rows auth.users) || { finding "cannot read whether the old databases have users" && return 1; }
+    [ "$users" -gt 0 ]
 }
 
 # is_further NAME: whether this is a variable of Auth that has no setting, and that the stack does not determine.

@@ -16,23 +16,20 @@ change() {
 # application_database: prints the old database that Supabase's services will use: the database with Auth's users, or
 # else the only database other than `postgres`.
 application_database() {
-    local database others=()
+    local database databases exists others=()
     if [ "$WITHOUT_OLD" = no ]; then
-        while IFS= read -r database <&3; do
-            if [ "$(old_sql "$database" "select to_regclass('auth.users') is not null")" = t ]; then printf '%s' "$database" && return; fi
+        databases=$(old_databases) || die "the old databases cannot be listed"
+        while IFS= read -r database <&3 && [ -n "$database" ]; do
+            exists=$(old_sql "$database" "select to_regclass('auth.users') is not null") || die "cannot read whether the old database $database has Auth's users"
+            if [ "$exists" = t ]; then printf '%s' "$database" && return; fi
             [ "$database" = postgres ] || [[ ! $database =~ ^[A-Za-z0-9._~-]+$ ]] || others+=("$database")
-        done 3< <(old_databases)
+        done 3<<<"$databases"
     fi
     if [ "${#others[@]}" -eq 1 ]; then printf '%s' "${others[0]}"; else echo postgres; fi
 }
 
 # old_cron_database: prints the old database that has pg_cron, if there is one.
-old_cron_database() {
-    local database
-    while IFS= read -r database <&3; do
-        old_sql "$database" "select current_database() from pg_extension where extname = 'pg_cron'"
-    done 3< <(old_databases)
-}
+old_cron_database() { each_old_database old_sql "select current_database() from pg_extension where extname = 'pg_cron'"; }
 
 # name_ssh_host: developers' machines connect to the name that they use for ssh, and verify it.
 name_ssh_host() {
@@ -108,7 +105,7 @@ first_settings() {
 wanted_disable_signup() { case $SIGN_UPS in open) echo false ;; closed) echo true ;; *) setting DISABLE_SIGNUP ;; esac; }
 
 step_settings() {
-    local n pairs pair cron
+    local n pairs pair cron database
     umask 077
     if [ "$MODE" = recover ]; then
         unpack_secrets
@@ -121,9 +118,12 @@ step_settings() {
     change DISABLE_SIGNUP "$(wanted_disable_signup)"
     choose_parts
     public_ports
-    if [ -z "$(setting POSTGRES_DB)" ]; then change POSTGRES_DB "$(application_database)"; fi
+    if [ -z "$(setting POSTGRES_DB)" ]; then
+        database=$(application_database)
+        change POSTGRES_DB "$database"
+    fi
     if moving && [ -z "$(setting CRON_DATABASE)" ]; then
-        cron=$(old_cron_database)
+        cron=$(old_cron_database) || die "cannot read which old database has pg_cron"
         [ "${cron:-$(cron_database)}" = "$(cron_database)" ] || change CRON_DATABASE "$cron"
     fi
     if moving; then keep_vault_key; fi

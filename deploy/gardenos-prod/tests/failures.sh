@@ -8,6 +8,7 @@ failure_checks() {
     names_missing_primary
     names_stopped_nodes
     names_failing_docker
+    stops_at_failing_queries
     drops_misspelt_extension
     waits_while_there_is_progress
     counts_available_memory
@@ -148,6 +149,63 @@ names_failing_docker() {
     # After a rehearsal, the old server's container must not be overlooked.
     reports WITHOUT_OLD=no on_mock_host 'docker() { return 1; }; id() { false; }; taken() { false; }; superuser() { false; }
         OLD_CONTAINER= OLD_PORT= OLD_USER= WITHOUT_OLD=no; touch "$state"; mkdir "$var/backup"; detect_old; echo "WITHOUT_OLD=$WITHOUT_OLD"'
+}
+
+# An old server with the databases crm and postgres, of which only crm has Supabase's tables and extensions. The queries
+# that match the pattern `fails` get no connection.
+mock_old_server='MODE=deploy WITHOUT_OLD=no WITHOUT_SUPABASE=no SIGN_UPS= LEAVE_OUT= OLD_FILES=$var/files ASK=no BUILD=no here=$0/host stack=$var
+    mkdir -p "$OLD_FILES/stub/stub" "$received"; touch "$settings" "$state"; fails=nothing
+    old_sql() {
+        case "$1: $2" in
+            $fails) echo "too many clients" >&2 && return 2 ;;
+            *"select datname"*) printf "%s\n" crm postgres ;;
+            crm*to_regclass*) echo "${tables:-t}" ;;
+            *to_regclass*) echo f ;;
+            crm*count*) echo 3 ;;
+            *count*) return 1 ;;
+            crm*"select extname"*) echo pgjwt ;;
+            crm*pg_extension*) echo crm ;;
+        esac
+    }
+    skip() { local name; for name; do eval "$name() { :; }"; done; }
+    skip docker in_files storage_tenant create_storage_volume in_old_databases old_facts old_settings old_vault_key check_image
+    skip custom_libraries pull_supabase choose_parts public_ports compare_migrations first_settings
+    name_ssh_host() { echo "went on" && exit; }'
+
+# stops_at PATTERN SCRIPT: the script must end with an error of its own, or with a finding.
+stops_at() {
+    local output
+    if output=$(on_mock_host "$mock_old_server; fails='$1'; $2"'; exit "$bad"' 2>&1 </dev/null) ||
+        [[ $output != *'error: '*@(cannot read|cannot be listed)* ]]; then
+        die "a failing query '$1' does not stop '$2': $output"
+    fi
+}
+
+stops_at_failing_queries() {
+    local query script
+    reports '[3]' on_mock_host "$mock_old_server"'; rows=$(old_rows auth.users); echo "[$rows]"'
+    reports '[0]' on_mock_host "$mock_old_server"'; tables=f; rows=$(old_rows auth.users); echo "[$rows]"'
+    reports '[0]' on_mock_host "$mock_old_server"'; old_databases() { :; }; rows=$(old_rows auth.users); echo "[$rows]"'
+    reports 'uploaded files from' on_mock_host "$mock_old_server; copy_files"
+    for query in '*select datname*' 'crm*to_regclass*' 'crm*count*'; do
+        for script in copy_files check_files check_signups; do stops_at "$query" "$script"; done
+    done
+    for query in '*select datname*' 'crm*select extname*'; do
+        for script in check_extensions step_images; do stops_at "$query" "$script"; done
+    done
+    for query in '*select datname*' 'crm*to_regclass*'; do
+        for script in 'skip keep_vault_key old_cron_database; step_settings' check_versions 'skip read_old_services database_changes address_changes auth_changes service_changes
+            skip check_dependents check_new_users copy_service_settings; list_changes'; do stops_at "$query" "$script"; done
+    done
+    for query in '*select datname*' 'crm*pg_cron*'; do
+        stops_at "$query" 'echo POSTGRES_DB=crm >"$settings"; skip keep_vault_key; step_settings'
+    done
+    for query in '*select datname*' 'crm*supabase_vault*'; do
+        for script in keep_vault_key 'skip missing_extensions; check_extensions'; do stops_at "$query" "$script"; done
+    done
+    stops_at '*select datname*' 'skip queries; database_changes'
+    stops_at '*pg_database_size*' check_disk
+    stops_at 'postgres: ' 'skip detect list_changes questions check_{release,settings,system,mode,old,rolled_back,memory,disk,ports}; check'
 }
 
 drops_misspelt_extension() {
