@@ -118,7 +118,7 @@ jobs:
           sudo mkdir -p /run/sshd
           sudo /usr/sbin/sshd -f /dev/null -o ListenAddress=127.0.0.1:2222 -o "AuthorizedKeysFile=$PWD/key.pub" -o StrictModes=no -o UsePAM=yes
           printf 'Port 2222\nIdentityFile %s/key\nStrictHostKeyChecking accept-new\n' "$PWD" >ssh_config
-      - run: deploy/deploy-gardenos-prod-to-hetzner.sh --ssh-config "$RUNNER_TEMP/ssh_config" --without-old root@localhost
+      - run: deploy/deploy-gardenos-prod-to-hetzner.sh --ssh-config "$RUNNER_TEMP/ssh_config" --without-old --yes root@localhost
       - name: No extension is missing, and the smoke test has no warning
         shell: bash
         run: |

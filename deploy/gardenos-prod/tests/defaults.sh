@@ -6,6 +6,7 @@
 defaults_checks() {
     sign_up_needs_mail
     asks_where_backups_go
+    nightly_job_needs_no_answer
     asks_about_inherited_sign_up
     rollback_names_the_cutover
     undo_keeps_secrets
@@ -49,6 +50,13 @@ asks_where_backups_go() {
     reports '[] bad=0' asked 'ASK=no YES=yes; ask_about_backups'
     reports '[] bad=0' asked 'ASK=no; echo BACKUP_TYPE=local >"$received/settings"; ask_about_backups'
     reports '[] bad=0' asked 'ASK=no; remember cutover once; ask_about_backups'
+}
+
+# The job has neither a terminal nor a settings file.
+nightly_job_needs_no_answer() {
+    local yes=no
+    if grep -q 'deploy-gardenos-prod-to-hetzner.sh.* --yes ' "$project/.github/workflows/nightly.yml"; then yes=yes; fi
+    reports '[] bad=0' asked "ASK=no YES=$yes WITHOUT_OLD=yes NEW_TABLES=; questions"
 }
 
 asks_about_inherited_sign_up() {
