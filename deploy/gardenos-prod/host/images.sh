@@ -30,6 +30,8 @@ step_docker() {
     if [ -d /run/systemd/system ]; then systemctl enable --now docker >/dev/null; fi
     until_true 60 "the Docker engine answers" docker info
     has_compose || die "neither docker compose nor docker-compose is installed"
+    docker compose version >/dev/null 2>&1 || docker-compose -f - config -q <<<'services: {test: {image: test, profiles: [test]}}' ||
+        die "docker-compose cannot read a file with profiles, which the stack needs: install Compose 2 or docker-compose 1.29, then run this again"
     # The documented commands use the name docker-compose.
     if ! command -v docker-compose >/dev/null; then
         printf '#!/bin/sh\nexec docker compose "$@"\n' >/usr/local/bin/docker-compose

@@ -16,6 +16,7 @@ failure_checks() {
     replaces_sources
     installs_what_is_built
     names_wrong_architecture
+    refuses_compose_without_profiles
     ignores_unfinished_uploads
     copies_service_settings
     certifies_ssh_host
@@ -102,6 +103,15 @@ rollback_outlasts_an_election() {
 
 names_wrong_architecture() {
     reports '--platform linux/amd64' on_mock_host 'docker() { if [ "$1" = image ]; then echo arm64; else echo amd64; fi; }; check_image node'
+}
+
+# Debian 11 has docker-compose 1.25.
+refuses_compose_without_profiles() {
+    local host='with_apt() { :; }; systemctl() { :; }; docker() { [ "$1" != compose ] || [ "$plugin" = yes ]; }
+        docker-compose() { [ "$old" = no ] || ! grep -q profiles; }; show() { step_docker; echo accepted; }'
+    reports 'install Compose 2' on_mock_host "$host; plugin=no old=yes; show"
+    reports accepted on_mock_host "$host; plugin=no old=no; show"
+    reports accepted on_mock_host "$host; plugin=yes old=yes; show"
 }
 
 ignores_unfinished_uploads() { reports /stub/stub on_mock_host 'mkdir -p "$var"/{stub/stub,multiparts/1}; tenant "$var"'; }
