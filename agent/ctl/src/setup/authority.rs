@@ -9,11 +9,13 @@ use rcgen::{
     Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SanType, SerialNumber, SubjectPublicKeyInfo,
 };
 use ring::rand::{SecureRandom, SystemRandom};
-use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{CertificateDer, ServerName};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
+use tokio_rustls::rustls::client::verify_server_name;
+use tokio_rustls::rustls::server::ParsedCertificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 
@@ -132,6 +134,16 @@ impl Certificate {
             names: names.filter_map(name).collect(),
             expires: parsed.validity().not_after.to_datetime().into(),
         })
+    }
+
+    /// Whether an alternative name, which may have a wildcard, fits this host name or address.
+    pub fn is_for(&self, host: &str) -> bool {
+        let der = CertificateDer::from(self.der.as_slice());
+        let parsed = ParsedCertificate::try_from(&der);
+        match (parsed, ServerName::try_from(host)) {
+            (Ok(parsed), Ok(name)) => verify_server_name(&parsed, &name).is_ok(),
+            _ => false,
+        }
     }
 
     /// Whether the key of this authority has made the signature.

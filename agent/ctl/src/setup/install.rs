@@ -7,10 +7,12 @@ use super::host::systemd::{self, AGENT, ETCD, UNITS};
 use super::host::{self, AUTHORITY, CONFIG};
 use super::{names, renewal, rotate};
 use crate::args::Install;
-use crate::error::{CtlResult, says};
+use crate::error::{CtlResult, chain, says};
 use crate::output::console;
 use crate::proxy::{FOLLOW_UNIT, HAPROXY_CFG, HAPROXY_UNIT, PGBOUNCER_UNIT};
 use crate::say;
+use garden_client::tls::{ClientTls, TlsError, Trust, client_config};
+use garden_report::rest::cluster::host_and_port;
 use proto::dcs::hosts::Host;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -122,6 +124,11 @@ fn check(args: &Install) -> CtlResult<Wanted> {
             .map(|it| names::list(&it.join(","))))
         .transpose()?,
     };
+    if let Some(certificate) = wanted.certs.as_ref().and_then(|all| all.get("etcd.crt")) {
+        let env = files::read_if_there(etcd::ENV)?;
+        let me = wanted.etcd.as_ref().map(|(me, _)| me);
+        must_be_own(certificate, env.as_deref(), me)?;
+    }
     let has_haproxy = wanted.haproxy.is_some() || wanted.haproxy_for.is_some();
     if wanted.certs.is_some() || wanted.config.is_some() {
         Access::user("postgres")?;
@@ -144,6 +151,9 @@ fn read_certs(dir: &Path) -> CtlResult<BTreeMap<String, String>> {
         .iter()
         .map(read)
         .collect::<CtlResult<BTreeMap<_, _>>>()?;
+    for name in ["etcd", "server", "client"] {
+        must_have_its_key(dir, name)?;
+    }
     let key = |pem: &str| Certificate::from_pem(pem).map(|found| found.public_key);
     if let (Some(installed), Some(new)) = (files::read_if_there(AUTHORITY)?, certs.get("ca.crt"))
         && key(&installed)? != key(new)?
@@ -157,6 +167,41 @@ fn read_certs(dir: &Path) -> CtlResult<BTreeMap<String, String>> {
         );
     }
     Ok(certs)
+}
+
+fn must_have_its_key(dir: &Path, name: &str) -> CtlResult<()> {
+    let file = |kind: &str| dir.join(format!("{name}.{kind}"));
+    let tls = ClientTls {
+        trust: Trust::Anybody,
+        certificate: Some((file("crt"), Some(file("key")))),
+        ..ClientTls::default()
+    };
+    match client_config(&tls) {
+        // Only the service knows the password of an encrypted key.
+        Ok(_) | Err(TlsError::EncryptedKey { .. }) => Ok(()),
+        Err(err) => says(
+            format!("failed to {}", chain(&err)),
+            "nothing was changed. Copy this host's whole directory again",
+        ),
+    }
+}
+
+/// Fails if etcd's certificate lacks the address in the settings `env`, or without those, that of the new member `me`.
+/// The other two certificates fit every host.
+fn must_be_own(certificate: &str, env: Option<&str>, me: Option<&Host>) -> CtlResult<()> {
+    let address = match env {
+        Some(env) => etcd::first_url(env, "ETCD_INITIAL_ADVERTISE_PEER_URLS")
+            .and_then(host_and_port)
+            .map(|(address, _)| address),
+        None => me.map(|me| me.address.clone()),
+    };
+    match address {
+        Some(address) if !Certificate::from_pem(certificate)?.is_for(&address) => says(
+            format!("these certificates are not for {address}, the address of this host's etcd"),
+            "nothing was changed. Name this host's own directory after --certs",
+        ),
+        _ => Ok(()),
+    }
 }
 
 fn read_config(path: &Path) -> CtlResult<String> {
@@ -293,4 +338,49 @@ fn uninstall() -> CtlResult<()> {
     }
     host::remove_programs()?;
     systemd::systemctl(&["daemon-reload"])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::setup::authority::{Authority, Names};
+
+    fn issued(host: &str) -> BTreeMap<String, String> {
+        let hosts = names::list(host).expect("a host");
+        let authority = Authority::generate().expect("an authority");
+        let server = Names::from([String::from("localhost")]);
+        authority.issue(&hosts[0], &server, 1).expect("files")
+    }
+
+    #[test]
+    fn the_certificates_of_another_host_are_refused() {
+        let hosts = names::list("a=10.0.0.1,b=fd00::2,c=DB.example.org").expect("hosts");
+        for owner in &hosts {
+            let certs = issued(&format!("{}={}", owner.name, owner.address));
+            let fits = |env: Option<&str>, me: Option<&Host>| {
+                must_be_own(&certs["etcd.crt"], env, me).is_ok()
+            };
+            assert!(fits(None, None));
+            for host in &hosts {
+                let env = etcd::env(host, &[], Start::Existing, true);
+                assert_eq!(fits(Some(env.as_str()), None), host == owner, "{env}");
+                assert_eq!(fits(None, Some(host)), host == owner, "{}", host.name);
+            }
+        }
+    }
+
+    #[test]
+    fn the_key_of_another_certificate_is_refused() {
+        let (own, other) = (issued("a=10.0.0.1"), issued("a=10.0.0.1"));
+        for key in ["etcd.key", "server.key", "client.key"] {
+            let dir = tempfile::tempdir().expect("a directory");
+            for (name, text) in &own {
+                std::fs::write(dir.path().join(name), text).expect("written");
+            }
+            std::fs::write(dir.path().join(key), &other[key]).expect("written");
+            let said = read_certs(dir.path()).map(drop).expect_err(key).to_string();
+            let expected = format!("{key} is the key of another certificate");
+            assert!(said.contains(&expected), "{said}");
+        }
+    }
 }

@@ -55,6 +55,13 @@ pub fn entries(hosts: &[Host], has_tls: bool) -> Vec<String> {
     hosts.iter().map(entry).collect()
 }
 
+/// The first URL of a list in these settings.
+pub fn first_url<'a>(env: &'a str, name: &str) -> Option<&'a str> {
+    let mut settings = env.lines().filter_map(|line| line.split_once('='));
+    let (_, list) = settings.rfind(|(key, _)| key.trim() == name)?;
+    list.trim().trim_matches(['"', '\'']).split(',').next()
+}
+
 /// The addresses other than loopback at which these settings let etcd serve its keys without TLS.
 pub fn open_urls(env: &str) -> Vec<&str> {
     let lists = env.lines().filter_map(|line| {
