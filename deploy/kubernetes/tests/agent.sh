@@ -107,6 +107,9 @@ agent_start() {
     # shellcheck disable=SC2016 # for that shell
     typed 'for n in 1 2 3; do kubectl -n garden exec postgres-$n -- test ! -e /var/lib/postgresql/data/may-create; done'
     refuses 'passwords/replicator is missing' 'rm -rf /tmp/copy; cp -a my-garden /tmp/copy; rm /tmp/copy/passwords/replicator; deploy/kubernetes/prepare /tmp/copy'
+    refuses 'openssl x509 failed' 'rm -rf /tmp/copy; cp -a my-garden /tmp/copy; echo damaged >/tmp/copy/certs/ca.key; deploy/kubernetes/prepare --renew /tmp/copy'
+    typed 'cmp {my-garden,/tmp/copy}/certs/etcd-1/etcd.key'
+    refuses 'is not the key of' 'cp my-garden/certs/etcd-2/etcd.key /tmp/copy/certs/etcd-1; deploy/kubernetes/prepare /tmp/copy'
     refuses 'volumes that may have data' 'deploy/kubernetes/prepare --new my-garden'
     ! on node1 curl -sSkm 5 https://10.43.0.101:2379/health 2>/dev/null || die "etcd accepts a client without a certificate"
     check_applications
