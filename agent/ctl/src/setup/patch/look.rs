@@ -167,9 +167,13 @@ async fn proxy_unrest(session: &Session, cluster: &Cluster) -> Option<String> {
     let asked = session.ask_all(&cluster.scope, &urls, Some("garden/host"), QUESTION_LIMIT);
     asked.await.into_iter().find_map(|(name, response)| {
         let host = match response {
-            // Patroni and older agents check no proxy.
-            Ok(it) if it.status.is_success() => Host::parse(&it.json().ok()?)?,
+            // Patroni and older agents check no proxy. The latter respond with another document.
             Ok(_) if cluster.view.member(&name)?.capabilities.is_none() => return None,
+            Ok(it) if it.status.is_success() => match it.json().map(|it| (Host::parse(&it), it)) {
+                Ok((Some(host), _)) => host,
+                Ok((None, document)) if document.get("host").is_none() => return None,
+                _ => return Some(format!("the response of {name} cannot be read")),
+            },
             Ok(it) => return Some(format!("{name} responds with status {}", it.status)),
             Err(_) => return Some(format!("the agent of {name} does not respond")),
         };
@@ -207,4 +211,67 @@ pub async fn margin(cluster: &Cluster, me: &MemberName, units: &[Unit]) -> CtlRe
         commits_need_host: is_strict && confirmers.len() == 1 && (leads || confirmers.contains(me)),
         etcd_needs_host,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::args::Global;
+    use garden_client::etcd::EtcdClient;
+    use garden_report::rest::records;
+    use proto::dcs::Keyspace;
+    use serde_json::json;
+    use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+    use tokio::net::TcpListener;
+
+    /// The finding about a member that responds with status 200 and this body.
+    async fn unrest(is_ours: bool, body: &str) -> Option<String> {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("bound");
+        let address = listener.local_addr().expect("an address");
+        let dir = tempfile::tempdir().expect("a directory");
+        let file = format!("{}/patroni.yml", dir.path().display());
+        let config = format!("scope: demo\netcd3:\n  host: {address}\n");
+        std::fs::write(&file, config).expect("written");
+        let session = Session::open(&Global::of_file(file.as_str())).expect("a session");
+        let etcd = EtcdClient::open(&session.config().etcd, Keyspace::new("/service/", "demo"));
+        let mut member = json!({"api_url": format!("http://{address}/patroni")});
+        if is_ours {
+            member["garden"] = json!({"protocol": 1, "record": true, "fence": true});
+        }
+        let keys = [("members/a", member.to_string())].into_iter();
+        let texts = keys.map(|(key, text)| (key.into(), text.into()));
+        let snapshot = records::snapshot(&texts.collect());
+        let cluster = Cluster::new("demo", None, snapshot, etcd.expect("a client"));
+        let response = format!(
+            "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        tokio::spawn(async move {
+            let (mut stream, _) = listener.accept().await.expect("accepted");
+            let mut lines = BufReader::new(&mut stream).lines();
+            while lines
+                .next_line()
+                .await
+                .expect("read")
+                .is_some_and(|line| !line.is_empty())
+            {}
+            stream
+                .write_all(response.as_bytes())
+                .await
+                .expect("written");
+        });
+        proxy_unrest(&session, &cluster).await
+    }
+
+    #[tokio::test]
+    async fn an_unreadable_response_is_no_proof_of_healthy_proxies() {
+        for body in ["", "<html>", r#"{"host": {"logins": 1}}"#] {
+            assert!(unrest(true, body).await.is_some(), "{body}");
+            assert_eq!(unrest(false, body).await, None, "{body}");
+        }
+        // A current agent, and an older one.
+        for body in [r#"{"host": {"logins": []}}"#, r#"{"state": "running"}"#] {
+            assert_eq!(unrest(true, body).await, None, "{body}");
+        }
+    }
 }
