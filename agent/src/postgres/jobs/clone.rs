@@ -17,6 +17,7 @@ use super::start;
 use super::stop::{self, Stop};
 use super::target_dir;
 use super::wipe::{self, By, Change, Permit};
+use super::write_behind;
 use crate::postgres::connect::lineage;
 use crate::postgres::connect::{self, ConninfoKind, Role};
 use crate::postgres::context::chain;
@@ -37,8 +38,8 @@ use std::time::{Duration, Instant};
 /// not count.
 const BASEBACKUP_TRIES: u32 = 2;
 
-/// The minimum interval between two measurements of the data directory's size.
-const COUNT_PAUSE: Duration = Duration::from_secs(1);
+/// The minimum interval between two looks at the files that have arrived.
+const COUNT_PAUSE: Duration = Duration::from_millis(150);
 
 /// How long the first start of a clone waits for the HA loop to take the cloned settings.
 const SETTINGS_LIMIT: Duration = Duration::from_secs(5);
@@ -273,21 +274,20 @@ async fn report_settings(job: &JobCx) -> Result<(), JobError> {
     Ok(())
 }
 
-/// Runs `copy`, and meanwhile measures the size of the data directory for the REST API.
+/// Runs `copy`, and meanwhile sends its files to the disk, and measures their size for the REST API.
 async fn counted<T>(job: &JobCx, data_dir: &Path, copy: impl Future<Output = T>) -> T {
     let copied = &job.ctx().copied;
     let count = async {
         loop {
             let (dir, from) = (data_dir.to_owned(), Instant::now());
-            tokio::time::sleep(COUNT_PAUSE).await;
             // The size is only displayed, so errors are ignored.
-            if let Ok(bytes) = tokio::task::spawn_blocking(move || pgdata::bytes_below(&dir)).await
+            if let Ok(bytes) = tokio::task::spawn_blocking(move || write_behind::start(&dir)).await
             {
                 copied.note(bytes);
                 job.ctx().progress.counted(bytes);
             }
             // The slower a directory is to read, the less often it is read.
-            tokio::time::sleep(from.elapsed()).await;
+            tokio::time::sleep(COUNT_PAUSE + from.elapsed() * 4).await;
         }
     };
     let done = tokio::select! {

@@ -43,3 +43,4 @@ mod trial_backup;
 mod unlogged;
 pub mod wipe;
 pub(crate) mod would_start;
+mod write_behind;

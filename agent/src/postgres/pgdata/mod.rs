@@ -243,13 +243,21 @@ pub fn save_dynamic(dir: &Path, dynamic: &Map<String, Value>) -> io::Result<()> 
 
 /// The total size in bytes of the accessible files below a directory. Symbolic links are not followed.
 pub fn bytes_below(dir: &Path) -> u64 {
+    measure(dir, |_, _| {})
+}
+
+/// As [`bytes_below`], and shows each of those files to `visit`.
+pub(crate) fn measure(dir: &Path, visit: impl Fn(&fs::DirEntry, &fs::Metadata)) -> u64 {
     let mut total = 0;
     let mut open = vec![dir.to_owned()];
     while let Some(dir) = open.pop() {
         for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
             match entry.metadata() {
                 Ok(meta) if meta.is_dir() => open.push(entry.path()),
-                Ok(meta) => total += meta.len(),
+                Ok(meta) => {
+                    total += meta.len();
+                    visit(&entry, &meta);
+                }
                 // The file was removed meanwhile.
                 Err(_) => {}
             }
