@@ -143,7 +143,7 @@ pub struct Node {
     pub guardian: GuardianClient,
     events: mpsc::Receiver<PgEvent>,
     last_id: u64,
-    _config: watch::Sender<Arc<AgentConfig>>,
+    config: watch::Sender<Arc<AgentConfig>>,
     _cluster: watch::Sender<Arc<ClusterConfig>>,
 }
 
@@ -197,7 +197,7 @@ impl Node {
                 listener.guardian_event(&event);
             }
         });
-        let (_config, _cluster) = (config, cluster);
+        let _cluster = cluster;
         Self {
             name,
             root,
@@ -207,13 +207,20 @@ impl Node {
             guardian,
             events,
             last_id: 0,
-            _config,
+            config,
             _cluster,
         }
     }
 
     pub fn data(&self) -> PathBuf {
         self.root.join("data")
+    }
+
+    /// Replaces the options of `postgresql.basebackup`, as a reload does.
+    pub fn clones_with(&self, option: &str) {
+        self.config.send_modify(|config| {
+            Arc::make_mut(config).postgresql.basebackup_options = vec![option.into()];
+        });
     }
 
     /// This member as the server that others stream from.

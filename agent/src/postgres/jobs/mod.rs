@@ -40,6 +40,7 @@ pub(crate) mod target_dir;
 pub(crate) mod target_timeline;
 mod torn_record;
 mod trial_backup;
+mod trial_options;
 mod unlogged;
 pub mod wipe;
 pub(crate) mod would_start;

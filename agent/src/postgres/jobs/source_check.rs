@@ -1,13 +1,14 @@
-//! Shows that a clone is possible before the local data is removed for it (guarantee S7): a replica method exists, the
-//! source admits the login, it has the WAL senders and the slot that `pg_basebackup` needs, and it can be read whole.
+//! Shows that a clone is possible before the local data is removed for it (guarantee S7): a replica method exists, its
+//! options are valid, the source admits the login, it has the WAL senders and the slot that `pg_basebackup` needs, and it
+//! can be read whole.
 //!
 //! The source is also read for a custom method, which cannot be tried. A sound source is then what shows that no page is
 //! intact only here.
 //!
 //! The worst case: nothing is reserved, so another client may take the last slot or WAL sender after the check.
 
-use super::trial_backup;
 use super::wipe::By;
+use super::{trial_backup, trial_options};
 use crate::postgres::connect::remote_sql::{RemoteSql, literal};
 use crate::postgres::connect::{self, Role};
 use crate::postgres::context::chain;
@@ -56,6 +57,7 @@ pub(super) async fn run(
             return Err("none of create_replica_methods has a program that can be run".into());
         }
         if methods.contains(&ReplicaMethod::Basebackup) {
+            trial_options::run(job).await?;
             let room = timeout(ROOM_LIMIT, has_room(job, source)).await;
             room.unwrap_or_else(|_| Err("it does not respond".into()))?;
             let_senders_exit(job, source).await;

@@ -76,7 +76,8 @@ async fn read(job: &JobCx, source: &Upstream) -> Result<(), String> {
         "--progress",
     ];
     let owners = config.postgresql.basebackup_options.iter();
-    let kept = ["--max-rate", "--checkpoint"];
+    // Only the source can tell whether it supports a compression.
+    let kept = ["--max-rate", "--checkpoint", "--compress=server-"];
     let owners = owners.filter(|option| kept.iter().any(|name| option.starts_with(name)));
     args.extend(common.map(OsString::from));
     args.extend(owners.map(OsString::from));

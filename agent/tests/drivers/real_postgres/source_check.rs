@@ -144,3 +144,17 @@ fn a_replica_method_without_its_program_removes_nothing() {
         is_refused(&mut b, reinit(&a, Some(1)), "create_replica_methods").await;
     });
 }
+
+#[test]
+fn a_mistyped_option_of_pg_basebackup_removes_nothing() {
+    as_postgres(async {
+        let a = primary("a", 24908, "").await;
+        let mut b = standby(&a, "").await;
+        for name in ["compress", "labl"] {
+            b.clones_with(&format!("--{name}=server-nonee"));
+            is_refused(&mut b, reinit(&a, Some(1)), name).await;
+        }
+        b.clones_with("--label=x");
+        assert_eq!(b.job(reinit(&a, Some(2))).await, JobEnd::Done);
+    });
+}
