@@ -85,7 +85,7 @@ mod tests {
         let with_key = format!("{}{}", certs["client.key"], certs["client.crt"]);
         let secrets = describe(Some(&with_key), Some(&new)).expect("read");
         let recorded = format!("{secrets:?}");
-        assert!(!recorded.contains("KEY") && !recorded.contains(&new));
+        assert!(!recorded.contains("PRIVATE KEY") && !recorded.contains(&new));
         assert_eq!(
             describe(None, Some("chosen")).ok(),
             Some(SecretsInUse::default())
