@@ -170,14 +170,13 @@ fn without_schedulers(libraries: &str) -> String {
     kept.join(",").trim().to_owned()
 }
 
-/// Replaces the original's configuration in the stopped copy.
+/// Replaces the original's configuration in the stopped copy. The owner's other files beside it are removed too, because
+/// their names do not show which are keys or logs.
 fn replace_configuration(dir: &Path, lines: &str) -> Result<()> {
     for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        let is_configuration =
-            name.ends_with(".conf") || name.contains(".conf.") || name == pgdata::DYNAMIC_FILE;
-        if is_configuration && !entry.file_type()?.is_dir() {
+        if !pgdata::own_files::stays(&name) && !entry.file_type()?.is_dir() {
             pgdata::remove_durably(&entry.path())?;
         }
     }

@@ -313,7 +313,7 @@ fn no_password_stays_in_a_file_without_a_script() {
             .await?;
         shell(
             leader,
-            "cd data && mkdir -p log messages && echo Production1 | tee log/a messages/b && \
+            "cd data && mkdir -p log messages && echo Production1 | tee log/a messages/b logfile keys.p12 && \
              echo '-----BEGIN PRIVATE KEY----- Production2' >server.key",
         )?;
         back_up_again(&cluster).await?;
