@@ -8,6 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 /// Time limit for one run of the script. It makes a switchover, stops and starts an agent, and waits for all
@@ -92,12 +93,10 @@ impl Systemd {
     pub async fn migrate(&self, cluster: &Cluster, node: usize, words: &[&str]) -> Result<String> {
         let member = cluster.member(node)?;
         let (program, home) = (script()?, cluster.dir().join("ctl"));
-        let number = process::below(cluster.dir()).len();
-        let log = home.join(format!(
-            "migrate-{}-{number}-{}.out",
-            member.name,
-            words.len()
-        ));
+        // The output is appended, so each run needs its own file.
+        static RUNS: AtomicU32 = AtomicU32::new(0);
+        let number = RUNS.fetch_add(1, Ordering::Relaxed);
+        let log = home.join(format!("migrate-{}-{number}.out", member.name));
         let mut args: Vec<std::ffi::OsString> =
             vec!["--config".into(), member.config.clone().into()];
         args.extend(["--ctl".into(), cluster.binaries().ctl.clone().into()]);
