@@ -1,8 +1,9 @@
 //! Turns a recovered copy into the data of a staging cluster, before any client can reach it.
 //!
-//! The copy loses its passwords, private keys and logs, and everything with which it would act on other servers by itself. Of the original's
-//! configuration it keeps only a list of harmless settings, so that an unknown command or address cannot survive. At
-//! worst, a function still reaches another server with an address and a password that are stored in a table.
+//! The copy loses its passwords, private keys and logs, and everything with which it would act on other servers by
+//! itself. Of the original's configuration it keeps only a list of harmless settings, so that an unknown command or
+//! address cannot survive. At worst, a function still reaches another server with an address and a password that are
+//! stored in a table.
 
 use super::examine::texts;
 use super::{Private, masking};
@@ -142,8 +143,8 @@ pub async fn detach(server: &Private, after: Option<&Path>) -> Result<Vec<String
     Ok(notes)
 }
 
-/// The original's log may quote passwords and unmasked values. `configured` has its values of `log_directory`, which may
-/// be absolute paths, or lead to the original's own files. So only directories of the copy with those names are removed.
+/// Removes the original's logs, which may quote passwords and unmasked values. A `log_directory` in `configured` may
+/// point at production's own files, so it is never followed. It only supplies names of directories in the copy.
 fn remove_logs(dir: &Path, configured: &[String]) -> Result<()> {
     for entry in std::fs::read_dir(dir)? {
         let entry = entry?;

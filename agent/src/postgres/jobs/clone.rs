@@ -38,7 +38,7 @@ use std::time::{Duration, Instant};
 /// not count.
 const BASEBACKUP_TRIES: u32 = 2;
 
-/// The minimum interval between two looks at the files that have arrived.
+/// The minimum interval between two scans of the files that have arrived.
 const COUNT_PAUSE: Duration = Duration::from_millis(150);
 
 /// How long the first start of a clone waits for the HA loop to take the cloned settings.

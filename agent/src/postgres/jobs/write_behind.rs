@@ -2,7 +2,7 @@
 //! which the link and the source are idle.
 //!
 //! The worst case: a page that changes after it was written is written twice. Nothing here makes the clone durable.
-#![expect(unsafe_code, reason = "no library wraps sync_file_range")]
+#![expect(unsafe_code, reason = "nix and rustix lack sync_file_range")]
 
 use crate::postgres::pgdata;
 use nix::libc;
